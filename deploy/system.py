@@ -11,10 +11,10 @@ from pathlib import Path
 from collegium.system.privileges import Account
 from contracts.errors import ProtocolError
 
-SYSTEM_UNITS = Path("/etc/systemd/system")
+SYSTEM_UNIT_FOLDER = Path("/etc/systemd/system")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """Where root looks for programs; the inherited PATH may name another user's folder."""
-WITHOUT_GPU = ("PrivateDevices=true", "ProtectClock=true")
+NO_GPU_DIRECTIVES = ("PrivateDevices=true", "ProtectClock=true")
 """Lines of a unit; both would hide a GPU."""
 _HOMES = ("/home", "/root", "/run/user")
 _HARDENING = """\
@@ -43,20 +43,20 @@ SystemCallErrorNumber=EPERM
 #IPAddressAllow=localhost 192.0.2.10"""
 
 
-class SystemRefuses(ProtocolError):
+class SystemSetupError(ProtocolError):
     """This machine does not let a step of setting up be done now."""
 
-    code = "system_refuses"
+    code = "system_setup_failed"
 
 
-def administer(what: str, *command: str, user: Account | None = None) -> None:
+def run_system_command(error_prefix: str, *command: str, user: Account | None = None) -> None:
     """Run a program of the system, as ``user`` if one is given.
 
     Raises:
-        SystemRefuses: It failed; the message begins with ``what``.
+        SystemSetupError: It failed; the message begins with ``error_prefix``.
     """
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             env=os.environ | {"PATH": SYSTEM_PATH},
             user=user.uid if user else None,
@@ -67,18 +67,18 @@ def administer(what: str, *command: str, user: Account | None = None) -> None:
             check=False,
         )
     except FileNotFoundError:
-        raise SystemRefuses(f"{what}: this machine has no {command[0]}") from None
-    if done.returncode != 0:
-        raise SystemRefuses(f"{what}: {done.stderr.strip()}")
+        raise SystemSetupError(f"{error_prefix}: this machine has no {command[0]}") from None
+    if result.returncode != 0:
+        raise SystemSetupError(f"{error_prefix}: {result.stderr.strip()}")
 
 
-def make_user(name: str, home: Path = Path("/nonexistent")) -> bool:
-    """Make a system user without a shell; whether there was none yet. Raises SystemRefuses."""
+def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
+    """Make a system user without a shell; whether there was none yet. Raises SystemSetupError."""
     try:
         pwd.getpwnam(name)
     except KeyError:
         options = ("--system", "--user-group", "--shell", "/usr/sbin/nologin", "--home-dir", str(home))
-        administer(
+        run_system_command(
             f"the user {name} cannot be made, which only root may", "/usr/sbin/useradd", *options, name
         )
         return True
@@ -86,55 +86,57 @@ def make_user(name: str, home: Path = Path("/nonexistent")) -> bool:
 
 
 @contextmanager
-def alone_in(folder: Path) -> Iterator[None]:
-    """Keep a second command from changing a machine's folder meanwhile. Raises SystemRefuses."""
+def lock_setup_folder(folder: Path) -> Iterator[None]:
+    """Keep a second command from changing a machine's folder meanwhile. Raises SystemSetupError."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise SystemRefuses(f"another command is at work in {folder}: wait for its end") from None
+            raise SystemSetupError(f"another command is at work in {folder}: wait for its end") from None
         yield
     finally:
         os.close(descriptor)
 
 
-def service_unit(
+def render_service_unit(
     description: str,
     *,
     user: str,
     command: Sequence[object],
-    written: Sequence[Path],
-    read: Iterable[Path] = (),
-    relations: Sequence[str] = (),
-    own: Sequence[str] = (),
+    writable: Sequence[Path],
+    readable: Iterable[Path] = (),
+    unit_directives: Sequence[str] = (),
+    service_directives: Sequence[str] = (),
     capabilities: str = "",
     wanted_by: str | None = "multi-user.target",
 ) -> str:
-    """A hardened service, as systemd.exec(5) has it. ``relations`` and ``own`` are more lines."""
+    """A hardened service, as systemd.exec(5) has it. ``unit_directives`` and ``service_directives`` are more lines."""
     is_at_home = any(
-        Path(os.path.realpath(path)).is_relative_to(home) for path in (*written, *read) for home in _HOMES
+        Path(os.path.realpath(path)).is_relative_to(home)
+        for path in (*writable, *readable)
+        for home in _HOMES
     )
     lines = [
         "# Put changes into a drop-in: systemctl edit.",
         *("", "[Unit]", f"Description={description}", "StartLimitIntervalSec=0"),
-        *("After=network-online.target", "Wants=network-online.target", *relations),
+        *("After=network-online.target", "Wants=network-online.target", *unit_directives),
         *("", "[Service]", f"User={user}"),
-        "ExecStart=" + " ".join(_quoted(str(word)).replace("$", "$$") for word in command),
-        paths_line("ReadWritePaths", written),
+        "ExecStart=" + " ".join(_quote(str(word)).replace("$", "$$") for word in command),
+        render_paths_directive("ReadWritePaths", writable),
         f"ProtectHome={'read-only' if is_at_home else 'true'}",
-        *(f"CapabilityBoundingSet={capabilities}", *own, _HARDENING),
+        *(f"CapabilityBoundingSet={capabilities}", *service_directives, _HARDENING),
         *(("", "[Install]", f"WantedBy={wanted_by}") if wanted_by else ()),
     ]
     return "\n".join(lines) + "\n"
 
 
-def paths_line(setting: str, paths: Iterable[Path], prefix: str = "") -> str:
+def render_paths_directive(setting: str, paths: Iterable[Path], prefix: str = "") -> str:
     """A unit's line that names paths; with the prefix ``-`` they may be missing."""
-    return f"{setting}=" + " ".join(_quoted(f"{prefix}{path}") for path in paths)
+    return f"{setting}=" + " ".join(_quote(f"{prefix}{path}") for path in paths)
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     escaped = (
         word.replace("\\", "\\\\")
         .replace('"', '\\"')
@@ -144,5 +146,7 @@ def _quoted(word: str) -> str:
     )
     # systemd ends a line at NUL too, and splits words at tabs: a service's user could add directives.
     if any(character < " " for character in escaped):
-        raise SystemRefuses(f"{word!r} has a control character, which no unit can hold: choose another path")
+        raise SystemSetupError(
+            f"{word!r} has a control character, which no unit can hold: choose another path"
+        )
     return f'"{escaped}"' if " " in word or "'" in word else escaped

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote, urlsplit
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.settings_file import read_values
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
@@ -281,7 +281,7 @@ class Settings(BaseSettings):
 
 
 def load_settings() -> Settings:
-    """The settings of this machine. Raises SettingsError, InvalidSettings."""
+    """The settings of this machine. Raises SettingsError, InvalidSettingsError."""
     file = settings_file()
     return settings_of({} if file is None else read_values(file, Settings.model_fields), file)
 
@@ -320,7 +320,7 @@ def _safe_for_root(settings: Settings) -> Settings:
         if settings.user is None or name in _READ_BY_ROOT:
             try:
                 require_root_only(path)
-            except UnsafePath as error:
+            except UnsafePathError as error:
                 raise SettingsError(f"{named(name)}: {error}") from error
     return settings
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from collegium.chain import key_file
-from collegium.system.files import atomic_write, partial
+from collegium.system.files import atomic_write, partial_path
 from contracts.protocol.signatures import address_of, new_private_key
 from tier_global.errors import UnsafeKeyFile
 
@@ -62,7 +62,7 @@ def create_key(path: Path) -> SigningKey:
         UnsafeKeyFile: the file exists already.
     """
     key = SigningKey(new_private_key())
-    beside = partial(path)
+    beside = partial_path(path)
     try:
         write_private(beside, key.reveal())
         # Not a rename, which would overwrite; and no file is ever there without its key.

@@ -3,7 +3,7 @@
 import argparse
 import sys
 
-from collegium.system.processes import ParentGone, follow_parent
+from collegium.system.processes import ParentExitedError, follow_parent
 
 
 def _follow_parent() -> None:
@@ -14,7 +14,7 @@ def _follow_parent() -> None:
         return
     try:
         follow_parent(parent)
-    except ParentGone as gone:
+    except ParentExitedError as gone:
         sys.exit(f"tier_local: {gone}")
 
 

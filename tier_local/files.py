@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from collegium.system.files import PARTIAL, partial
+from collegium.system.files import PARTIAL_PREFIX, partial_path
 from collegium.system.text_file import MAX_BYTES, read_text
 from tier_local.errors import InvalidInputError
 
@@ -21,7 +21,7 @@ def atomic_write_unsynced(path: Path, data: bytes) -> None:
     Where ``path`` is a link, the file that it names is replaced.
     """
     path = path.resolve()
-    beside = partial(path)
+    beside = partial_path(path)
     try:
         beside.write_bytes(data)
         beside.replace(path)
@@ -103,7 +103,7 @@ def sync_folder(folder: Path) -> None:
 
 def list_newest_first(folder: Path) -> list[Path]:
     """List the complete files of a folder by modification time, newest first."""
-    files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL)]
+    files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL_PREFIX)]
     return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
 
 

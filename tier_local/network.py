@@ -5,7 +5,12 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError, model_validator
 
-from collegium.system.settings_file import InvalidSettings, below, read_settings, require_safe_paths
+from collegium.system.settings_file import (
+    InvalidSettingsError,
+    read_settings,
+    require_safe_paths,
+    resolve_paths,
+)
 from contracts.digests import Digest
 from contracts.sanitize import first_fault
 from tier_local.errors import InvalidInputError
@@ -126,10 +131,13 @@ class Network(BaseModel):
             else:
                 network = cls.model_validate_json(read_user_text(path, "the network file"))
             here = path.resolve().parent
-            network, sites = below(here, network), tuple(below(here, site) for site in network.sites)
+            network, sites = (
+                resolve_paths(here, network),
+                tuple(resolve_paths(here, site) for site in network.sites),
+            )
             for values in (dict(network), *(dict(site) for site in sites)):
                 require_safe_paths(path, values)
-        except InvalidSettings as error:
+        except InvalidSettingsError as error:
             raise InvalidInputError(str(error)) from error
         except ValidationError as error:
             raise InvalidInputError(f"network file {path}: {first_fault(error, 'the file')}") from error

@@ -5,7 +5,7 @@ import re
 import stat
 from pathlib import Path
 
-from collegium.system.text_file import text_of
+from collegium.system.text_file import decode_text
 
 _KEY = re.compile(r"0x[0-9a-fA-F]{64}")
 _MAX_BYTES = 256
@@ -37,7 +37,7 @@ def read_key(path: Path) -> str:
         raise InvalidKeyFileError(f"key file {path} cannot be read: {error.strerror}") from error
     try:
         require_private(path, os.fstat(descriptor))
-        line = text_of(os.read(descriptor, _MAX_BYTES)).strip()
+        line = decode_text(os.read(descriptor, _MAX_BYTES)).strip()
     except OSError as error:
         raise InvalidKeyFileError(f"key file {path}: {error.strerror}") from error
     finally:

@@ -13,7 +13,7 @@ from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_
 from collegium.chain.fees import fetch_gas_prices
 from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, fetch_block_logs, iter_log_ranges
 from collegium.chain.values import parse_quantity
-from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitters
 from contracts.protocol.views import calldata
@@ -88,9 +88,11 @@ def _endpoint(rpc: Rpc) -> _Outcome:
 
 def _clock(rpc: Rpc) -> _Outcome:
     ahead_s = rpc.clock_ahead_s()
-    if abs(ahead_s) <= NOTICED_S:
-        return "ok", f"no difference of more than {NOTICED_S} s to the chain's clock is seen"
-    return "failed" if abs(ahead_s) > ALLOWED_S else "warning", difference_in_words("the chain", ahead_s)
+    if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
+        return "ok", f"no difference of more than {CLOCK_SKEW_WARNING_S} s to the chain's clock is seen"
+    return "failed" if abs(ahead_s) > MAX_CLOCK_SKEW_S else "warning", describe_clock_skew(
+        "the chain", ahead_s
+    )
 
 
 def _evm_version(rpc: Rpc) -> _Outcome:

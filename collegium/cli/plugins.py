@@ -18,7 +18,7 @@ from typer.core import TyperGroup
 from typer.main import get_command
 
 from collegium.cli.output import ExitCode
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 
 GROUP = "collegium.commands"
 
@@ -105,7 +105,7 @@ class _RootOnlyPath(click.Path):
         """Check the path as it was typed, before click resolves it."""
         try:
             require_root_only(Path(value), recursive=True)
-        except UnsafePath as error:
+        except UnsafePathError as error:
             self.fail(str(error), param, ctx)
         return super().convert(value, param, ctx)
 

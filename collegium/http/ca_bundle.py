@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
 
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 
 CA_VARIABLE = "COLLEGIUM_CA_FILE"
 
@@ -64,7 +64,7 @@ def _context(file: str) -> ssl.SSLContext:
         if file:
             require_root_only(Path(file))
             context.load_verify_locations(file)
-    except UnsafePath as error:
+    except UnsafePathError as error:
         raise CaBundleError(f"{CA_VARIABLE}: {error}") from error
     except OSError as error:
         reason = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror

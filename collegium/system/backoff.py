@@ -5,7 +5,7 @@ from collections.abc import Hashable
 from typing import Generic, TypeVar
 
 from collegium.system.clock import Clock
-from collegium.system.waits import is_over
+from collegium.system.waits import has_elapsed
 
 FIRST_PAUSE_S = 5.0
 LONGEST_PAUSE_S = 60.0
@@ -37,4 +37,4 @@ class Backoff(Generic[Key]):
     def is_over(self, key: Key) -> bool:
         """Whether the last failure, if there was one, is long enough ago."""
         began_unix_s, pause_s = self._pauses.get(key, (0.0, 0.0))
-        return is_over(pause_s, began_unix_s, self._clock.now_unix_s())
+        return has_elapsed(pause_s, began_unix_s, self._clock.now_unix_s())

@@ -10,7 +10,7 @@ class Clock(Protocol):
     def now_unix_s(self) -> float:
         """Seconds since 1970, as deadlines are given; somebody may set them."""
 
-    def steady_s(self) -> float:
+    def monotonic_s(self) -> float:
         """Seconds that nobody sets, to measure how long something takes."""
 
     def sleep(self, seconds: float) -> None:
@@ -23,7 +23,7 @@ class SystemClock:
     def now_unix_s(self) -> float:
         return time.time()
 
-    def steady_s(self) -> float:
+    def monotonic_s(self) -> float:
         return time.monotonic()
 
     def sleep(self, seconds: float) -> None:

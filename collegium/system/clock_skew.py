@@ -2,13 +2,13 @@
 
 import socket
 
-NOTICED_S = 30
+CLOCK_SKEW_WARNING_S = 30
 """A greater difference is named in the log, and by ``doctor``."""
-ALLOWED_S = 300
+MAX_CLOCK_SKEW_S = 300
 """Up to this difference everything works."""
 
 
-def difference_in_words(other: str, ahead_s: float, own: str | None = None) -> str:
+def describe_clock_skew(other: str, ahead_s: float, own: str | None = None) -> str:
     """That the clock of ``own`` (None: this machine) is so far ahead of ``other``'s, and the remedy."""
     how = "ahead of" if ahead_s > 0 else "behind"
     return (

@@ -26,13 +26,13 @@ _PROC = Path("/proc")
 _UNREACHABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
-class NotForThisUser(ProtocolError):
+class InstallationUnreadableError(ProtocolError):
     """A user cannot run this installation."""
 
-    code = "not_for_this_user"
+    code = "installation_unreadable"
 
 
-class UnsafePath(ProtocolError):
+class UnsafePathError(ProtocolError):
     """Root would use a path that a less privileged user controls."""
 
     code = "unsafe_path"
@@ -58,7 +58,7 @@ class Account:
 
 
 @dataclass
-class _Trace:
+class _ResolvedPath:
     """The result of resolving a path one component at a time."""
 
     path: Path
@@ -77,7 +77,7 @@ class _Trace:
         # link's target, however, is the first user's choice, and would let them pick whom root becomes.
         if self.owners and (self.is_redirected or not stat.S_ISDIR(status.st_mode)):
             first, second = (Account.lookup(uid).name for uid in (self.owners[-1][0], status.st_uid))
-            raise UnsafePath(
+            raise UnsafePathError(
                 f"root does not use {self.path}: the user {first} controls the way to {entry}, which belongs "
                 f"to {second}. Give all of it to one user with chown, or run the command as that user"
             )
@@ -91,15 +91,17 @@ def find_owner(path: Path) -> Account | None:
         The innermost unprivileged owner on the way. None if there is none, or if this process is not root.
 
     Raises:
-        UnsafePath: No single user controls the path.
+        UnsafePathError: No single user controls the path.
     """
     if os.geteuid() != 0:
         return None
-    trace = _trace(path, may_be_new=False)
-    if trace.owners:
-        return Account.lookup(trace.owners[-1][0])
+    resolution = _resolve(path, may_be_new=False)
+    if resolution.owners:
+        return Account.lookup(resolution.owners[-1][0])
     # The installation's owner is trusted like root, but their files should stay theirs.
-    return Account.lookup(trace.status.st_uid) if trace.status and trace.status.st_uid else None
+    return (
+        Account.lookup(resolution.status.st_uid) if resolution.status and resolution.status.st_uid else None
+    )
 
 
 def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = False) -> None:
@@ -114,15 +116,15 @@ def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = 
         recursive: Whether to check a folder's contents too, as deep as other users can reach.
 
     Raises:
-        UnsafePath: Another user controls the path.
+        UnsafePathError: Another user controls the path.
     """
     if os.geteuid() != 0:
         return
-    trace = _trace(path, may_be_new=may_be_new)
-    if trace.owners:
-        raise _owned_by_user(trace)
-    if recursive and trace.status and stat.S_ISDIR(trace.status.st_mode):
-        _require_root_only_contents(trace.resolved)
+    resolution = _resolve(path, may_be_new=may_be_new)
+    if resolution.owners:
+        raise _owned_by_user(resolution)
+    if recursive and resolution.status and stat.S_ISDIR(resolution.status.st_mode):
+        _require_root_only_contents(resolution.resolved)
 
 
 def require_delegated(path: Path, user: Account) -> None:
@@ -131,11 +133,11 @@ def require_delegated(path: Path, user: Account) -> None:
     ``find_owner`` then yields that user, or one to whom root gave a folder in there; never root.
 
     Raises:
-        UnsafePath: The path lies elsewhere.
+        UnsafePathError: The path lies elsewhere.
     """
-    owners = {uid for uid, _ in _trace(path, may_be_new=False).owners}
+    owners = {uid for uid, _ in _resolve(path, may_be_new=False).owners}
     if user.uid not in owners | _privileged_uids():
-        raise UnsafePath(
+        raise UnsafePathError(
             f"root does not use {path}: the user {user.name} chose it, and it is outside the folder that "
             "belongs to that user. Move it in there, or start each part as its own user"
         )
@@ -145,21 +147,21 @@ def resolve_folder(folder: Path) -> Path:
     """Resolve the path of a folder that may belong to a user, but whose location only root controls.
 
     Raises:
-        UnsafePath: This process is root, and another user controls the way to the folder.
+        UnsafePathError: This process is root, and another user controls the way to the folder.
     """
     if os.geteuid() != 0:
         return folder.resolve()
-    trace = _trace(folder, may_be_new=True)
-    if trace.owners and (trace.is_redirected or trace.owners[0][1] != trace.resolved):
-        raise _owned_by_user(trace)
-    return trace.resolved
+    resolution = _resolve(folder, may_be_new=True)
+    if resolution.owners and (resolution.is_redirected or resolution.owners[0][1] != resolution.resolved):
+        raise _owned_by_user(resolution)
+    return resolution.resolved
 
 
 def create_folders(folder: Path) -> None:
     """Create a folder and its parents; root checks each, since a user may have been faster in ``/tmp``.
 
     Raises:
-        UnsafePath: This process is root, and another user controls one of them.
+        UnsafePathError: This process is root, and another user controls one of them.
         OSError: One cannot be created.
     """
     for each in reversed((folder, *folder.parents)):
@@ -175,7 +177,7 @@ def open_folder(folder: Path) -> Iterator[int]:
     """Open a folder for ``fchown`` and ``fchmod``, following no link of another user.
 
     Raises:
-        UnsafePath: As ``resolve_folder``.
+        UnsafePathError: As ``resolve_folder``.
         OSError: It is not a folder.
     """
     descriptor = os.open(resolve_folder(folder), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -192,8 +194,8 @@ def as_owner_of(path: Path) -> Iterator[Account | None]:
     See ``acting_as``.
 
     Raises:
-        UnsafePath: As ``find_owner``.
-        NotForThisUser: The user cannot read this installation.
+        UnsafePathError: As ``find_owner``.
+        InstallationUnreadableError: The user cannot read this installation.
     """
     with acting_as(user := find_owner(path)):
         yield user
@@ -207,7 +209,7 @@ def acting_as(user: Account | None) -> Iterator[None]:
     become root. This process can, so the block must not load code that the user chose.
 
     Raises:
-        NotForThisUser: The user cannot read this installation.
+        InstallationUnreadableError: The user cannot read this installation.
     """
     if user is None or os.geteuid() == user.uid:
         yield
@@ -225,7 +227,7 @@ def acting_as(user: Account | None) -> Iterator[None]:
         os.setgroups(groups)
 
 
-def become(user: Account, home: Path) -> None:
+def drop_privileges(user: Account, home: Path) -> None:
     """Drop root's privileges irrevocably: all uids and gids, the supplementary groups and the terminal."""
     _detach_terminal()
     os.setgroups(user.groups)
@@ -238,15 +240,15 @@ def become_owner_of(path: Path) -> None:
     """Become the user who controls ``path`` irrevocably; stay root only if no other user controls it.
 
     Raises:
-        UnsafePath: No single user controls the path, or root's folder has another user's files in it.
-        NotForThisUser: The user cannot read this installation.
+        UnsafePathError: No single user controls the path, or root's folder has another user's files in it.
+        InstallationUnreadableError: The user cannot read this installation.
     """
     if (user := find_owner(path)) is None:
         require_root_only(path, may_be_new=False, recursive=True)
         return
     # Only root can, and so this is the last moment.
     hide_other_processes()
-    become(user, path if os.path.isdir(path) else path.parent)
+    drop_privileges(user, path if os.path.isdir(path) else path.parent)
     if not os.access(".", os.X_OK):
         os.chdir("/")
     _require_installation(user)
@@ -273,7 +275,7 @@ def _detach_terminal() -> None:
 def _require_installation(user: Account) -> None:
     for program in (os.path.realpath(sys.executable), os.__file__, __file__):
         if not os.access(program, os.R_OK):
-            raise NotForThisUser(
+            raise InstallationUnreadableError(
                 f"root works here as the user {user.name}, who cannot read {program}: "
                 "install Python and Collegium where all users can, for example below /opt"
             )
@@ -285,46 +287,48 @@ def _privileged_uids() -> frozenset[int]:
     return frozenset({0, *(folder.stat().st_uid for folder in Path(__file__).resolve().parents)})
 
 
-def _trace(path: Path, *, may_be_new: bool) -> _Trace:
+def _resolve(path: Path, *, may_be_new: bool) -> _ResolvedPath:
     """Resolve a path by descriptors, so that a component that is swapped meanwhile cannot mislead."""
-    trace, pending = _Trace(path), list(reversed(path.absolute().parts))
+    resolution, pending = _ResolvedPath(path), list(reversed(path.absolute().parts))
     folder, is_shared, links = None, False, 0
     with ExitStack() as descriptors:
         while pending:
             name = pending.pop()
-            entry = trace.resolved.parent if name == ".." else trace.resolved / name
+            entry = resolution.resolved.parent if name == ".." else resolution.resolved / name
             # The kernel does not follow a process's links by their text, and its owner changes with execve.
             if entry.parent == _PROC and name.isdecimal() and name != os.readlink(_PROC / "self"):
-                raise UnsafePath(
+                raise UnsafePathError(
                     f"root does not use {path}: {entry} is another process. Name the file itself"
                 )
             try:
                 descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
             except _UNREACHABLE:
                 if ".." in pending or (is_shared and not may_be_new):
-                    raise UnsafePath(f"root does not use {path}: {entry} does not exist") from None
-                trace.resolved, trace.status = entry.joinpath(*reversed(pending)), None
-                return trace
+                    raise UnsafePathError(f"root does not use {path}: {entry} does not exist") from None
+                resolution.resolved, resolution.status = entry.joinpath(*reversed(pending)), None
+                return resolution
             descriptors.callback(os.close, descriptor)
             status = os.fstat(descriptor)
             if is_shared and not stat.S_ISDIR(status.st_mode) and status.st_nlink > 1:
-                raise UnsafePath(f"root does not use {path}: any user may have made the hard link {entry}")
+                raise UnsafePathError(
+                    f"root does not use {path}: any user may have made the hard link {entry}"
+                )
             # Only root can make a device, and /dev/null and terminals are open to others.
             if not stat.S_ISCHR(status.st_mode):
-                trace.add_owner(entry, status)
+                resolution.add_owner(entry, status)
             if name == ".." or stat.S_ISLNK(status.st_mode):
-                trace.is_redirected |= bool(trace.owners)
+                resolution.is_redirected |= bool(resolution.owners)
             if stat.S_ISLNK(status.st_mode):
                 if (links := links + 1) > _MAX_LINKS:
-                    raise UnsafePath(f"root does not use {path}: it has too many links")
+                    raise UnsafePathError(f"root does not use {path}: it has too many links")
                 pending += reversed(Path(os.readlink("", dir_fd=descriptor)).parts)
                 continue
             is_shared = _is_writable_by_others(entry, status)
             # In a sticky folder others can add names, but cannot replace those that are there.
             if is_shared and not (pending and status.st_mode & stat.S_ISVTX):
                 raise _writable_by_others(path, entry)
-            folder, trace.resolved, trace.status = descriptor, entry, status
-    return trace
+            folder, resolution.resolved, resolution.status = descriptor, entry, status
+    return resolution
 
 
 def _require_root_only_contents(folder: Path) -> None:
@@ -357,17 +361,17 @@ def _is_writable_by_others(entry: Path, status: os.stat_result) -> bool:
         return True
 
 
-def _owned_by_user(trace: _Trace) -> UnsafePath:
-    uid, entry = trace.owners[0]
+def _owned_by_user(resolution: _ResolvedPath) -> UnsafePathError:
+    uid, entry = resolution.owners[0]
     name = Account.lookup(uid).name
-    return UnsafePath(
-        f"root does not use {trace.path}: {entry} belongs to the user {name}. "
+    return UnsafePathError(
+        f"root does not use {resolution.path}: {entry} belongs to the user {name}. "
         f"Use a place that only root can change, or run the command as that user (runuser -u {name} -- …)"
     )
 
 
-def _writable_by_others(path: Path, entry: Path) -> UnsafePath:
-    return UnsafePath(
+def _writable_by_others(path: Path, entry: Path) -> UnsafePathError:
+    return UnsafePathError(
         f"root does not use {path}: other users than its owner can write to {entry}. "
         "Run chmod go-w on it, or use another place"
     )

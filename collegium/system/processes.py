@@ -48,11 +48,11 @@ _KILL_SECONDS = 10.0
 """How long killed processes may take to vanish before that is an error."""
 
 
-class ProcessesRemain(RuntimeError):
+class ProcessesSurvivedError(RuntimeError):
     """Processes of a tree are still there after they were killed."""
 
 
-class ParentGone(RuntimeError):
+class ParentExitedError(RuntimeError):
     """The process that was to be followed into its death has died already."""
 
 
@@ -83,7 +83,7 @@ class ProcessTree:
             scratch_folder: removed with the tree when the supervisor did not end it itself.
 
         Raises:
-            ParentGone: the parent has died already; nothing was started.
+            ParentExitedError: the parent has died already; nothing was started.
         """
         identity = uuid.uuid4().hex
         watched, lifeline = os.pipe()
@@ -142,11 +142,11 @@ class ProcessTree:
         """End every process of the tree, then the guardian. Does nothing the second time.
 
         Raises:
-            ProcessesRemain: some outlived SIGKILL by ten seconds.
+            ProcessesSurvivedError: some outlived SIGKILL by ten seconds.
         """
         if self._lifeline < 0:
             return
-        end_tree(self.identity, self._grace_seconds, spare=(os.getpid(), self._guardian.pid))
+        kill_tree(self.identity, self._grace_seconds, spare=(os.getpid(), self._guardian.pid))
         # Only now: had this process died on the way, the guardian would have finished the work.
         self._guardian.kill()
         self._guardian.wait()
@@ -169,13 +169,13 @@ def follow_parent(pid: int) -> None:
     parent's end and kills this process. Once there is a guardian, it sees that and ends the tree.
 
     Raises:
-        ParentGone: the parent has died already.
+        ParentExitedError: the parent has died already.
     """
     parent = _open_parent(pid)
     threading.Thread(target=_die_with, args=(parent,), name="follow-parent", daemon=True).start()
 
 
-def runs(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     """Whether a process with this id lives; one that is dead and not yet waited for (a zombie) does not."""
     try:
         status = (_PROC / str(pid) / "stat").read_bytes()
@@ -185,11 +185,11 @@ def runs(pid: int) -> bool:
     return status[status.rindex(b")") + 2 :][:1] not in (b"Z", b"X")
 
 
-def end_tree(identity: str, grace_seconds: float, spare: Sequence[int]) -> None:
+def kill_tree(identity: str, grace_seconds: float, spare: Sequence[int]) -> None:
     """SIGTERM to all that carry the mark, SIGKILL to what is left after the grace, until nothing is left.
 
     Raises:
-        ProcessesRemain: some outlived SIGKILL by ten seconds.
+        ProcessesSurvivedError: some outlived SIGKILL by ten seconds.
     """
     grace_end = time.monotonic() + grace_seconds
     asked: list[int] = []
@@ -201,7 +201,7 @@ def end_tree(identity: str, grace_seconds: float, spare: Sequence[int]) -> None:
     # In a loop: a process that is starting another one may do so between the search and its death.
     while left := _left(identity, spare):
         if time.monotonic() > end:
-            raise ProcessesRemain(f"processes {left} outlived SIGKILL")
+            raise ProcessesSurvivedError(f"processes {left} outlived SIGKILL")
         _signal_marked(identity, signal.SIGKILL, spare)
         time.sleep(_POLL_SECONDS)
 
@@ -258,8 +258,8 @@ def _environment(pid: int) -> bytes:
 
 
 def _open_parent(pid: int) -> int:
-    """A pidfd of this process's parent, which is said to be ``pid``. Raises ParentGone if it is not."""
-    gone = ParentGone(f"the process {pid} that asked for this one is gone")
+    """A pidfd of this process's parent, which is said to be ``pid``. Raises ParentExitedError if it is not."""
+    gone = ParentExitedError(f"the process {pid} that asked for this one is gone")
     if os.getppid() != pid:  # an orphan gets another parent
         raise gone
     try:
@@ -296,7 +296,7 @@ def _guard(arguments: argparse.Namespace) -> None:
     if _wait_for_an_end(arguments.lifeline, arguments.parent):
         with contextlib.suppress(ProcessLookupError):
             os.kill(arguments.supervisor, signal.SIGKILL)
-    end_tree(arguments.tree, arguments.grace_seconds, spare=(os.getpid(),))
+    kill_tree(arguments.tree, arguments.grace_seconds, spare=(os.getpid(),))
     if arguments.scratch_folder is not None:
         shutil.rmtree(arguments.scratch_folder, ignore_errors=True)
 

@@ -1,7 +1,7 @@
 """A process gives up, for itself and all that it starts, what it does not need of this machine.
 
 Usage, as a program: ``python -m collegium.system.sandbox --read FOLDER --write FOLDER -- COMMAND …``; from
-Python: ``Confinement(read=…, write=…).command([…])`` is that command line.
+Python: ``Sandbox(read=…, write=…).command([…])`` is that command line.
 
 What it gives up, and by what of Linux (``docs/confinement.md`` has the whole list):
 
@@ -29,10 +29,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-UNCONFINED_VARIABLE = "COLLEGIUM_UNCONFINED"
+NO_SANDBOX_VARIABLE = "COLLEGIUM_NO_SANDBOX"
 """1 in the environment: where the kernel has no Landlock, processes run unconfined."""
 
-_PUBLIC = (
+_SYSTEM_READ_PATHS = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/proc"),
     *("/sys/bus", "/sys/class", "/sys/devices", "/sys/fs/cgroup", "/sys/kernel/mm", "/sys/module"),
     *(
@@ -74,7 +74,7 @@ _FILE_RIGHTS = ((1, 0x1FFF), (2, _REFER), (3, _TRUNCATE), (5, _IOCTL_DEV))
 _BIND_TCP, _CONNECT_TCP = 1, 2
 _NETWORK_SINCE, _SCOPES_SINCE = 4, 6
 _SCOPE_ABSTRACT_SOCKETS, _SCOPE_SIGNALS = 1, 2
-_OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
+_NON_DIRECTORY_RIGHTS = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 _READ = _EXECUTE | _READ_FILE | _READ_DIR
 _WRITE = (_WRITE_FILE | _READ_FILE | _READ_DIR | _REMOVE_AND_MAKE | _REFER | _TRUNCATE) & ~_MAKE_DEVICES
 _USE_DEVICE = _READ_FILE | _WRITE_FILE | _IOCTL_DEV
@@ -82,7 +82,7 @@ _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _RULE_PATH, _RULE_PORT = 1, 2
 
 _PR_SET_NO_NEW_PRIVS, _PR_SET_SECCOMP = 38, 22
-_CLONE_NEW_MOUNTS = 0x20000
+_CLONE_NEWNS = 0x20000
 _MS_SLAVE_RECURSIVE = 1 << 19 | 1 << 14
 _CAPABILITY_VERSION = 0x20080522
 _KEPT_CAPABILITIES = 1 << 1 | 1 << 10
@@ -93,9 +93,9 @@ _SYSTEM_CALLS = {
     "x86_64": (0xC000003E, 41, 53, (248, 249, 250)),
     "aarch64": (0xC00000B7, 198, 199, (217, 218, 219)),
 }
-_RING_CALL = 425
+_IO_URING_SETUP = 425
 """io_uring_setup, on every machine: it opens sockets without asking ``socket``."""
-_OTHER_NUMBERS = 0x40000000
+_X32_SYSCALL_BIT = 0x40000000
 """From here on x86_64 has the same calls again (x32)."""
 _SOCKET_FAMILIES = (2, 10, 16)
 """IPv4, IPv6, and netlink, by which the C library asks for the machine's own addresses."""
@@ -105,12 +105,12 @@ _PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, 5), 0xF
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-class ConfinementError(Exception):
+class SandboxError(Exception):
     """The process cannot be confined as it was asked for; the message says why."""
 
 
 @dataclass(frozen=True)
-class Confinement:
+class Sandbox:
     """What a process and all that it starts keep, beside what every program needs."""
 
     read: tuple[Path, ...] = ()
@@ -142,7 +142,7 @@ def landlock_version() -> int:
     return max(0, version)
 
 
-def describe() -> tuple[bool, str]:
+def describe_sandbox_support() -> tuple[bool, str]:
     """Whether processes can be confined here, and a sentence that says how far."""
     version = landlock_version()
     if not version:
@@ -163,43 +163,43 @@ def describe() -> tuple[bool, str]:
     return True, f"processes are confined by Landlock {version}{not_covered}"
 
 
-def require_possible() -> bool:
+def require_sandbox_support() -> bool:
     """Whether processes will be confined; False where they cannot be and the operator has allowed that.
 
     Raises:
-        ConfinementError: they cannot be, and nobody has allowed it.
+        SandboxError: they cannot be, and nobody has allowed it.
     """
-    possible, sentence = describe()
-    if not possible and os.environ.get(UNCONFINED_VARIABLE) != "1":
-        raise ConfinementError(f"{sentence}; or set {UNCONFINED_VARIABLE}=1 to run unconfined all the same")
-    return possible
+    is_supported, message = describe_sandbox_support()
+    if not is_supported and os.environ.get(NO_SANDBOX_VARIABLE) != "1":
+        raise SandboxError(f"{message}; or set {NO_SANDBOX_VARIABLE}=1 to run unconfined all the same")
+    return is_supported
 
 
-def confine(confinement: Confinement) -> None:
+def enter_sandbox(sandbox: Sandbox) -> None:
     """Confine this thread, and what it starts from now on.
 
     Raises:
-        ConfinementError: it cannot be done; the process may have lost some rights already.
+        SandboxError: it cannot be done; the process may have lost some rights already.
     """
-    landlocked = require_possible()
+    landlocked = require_sandbox_support()
     if os.geteuid() == 0:
         hide_other_processes()
-    ruleset = _ruleset(confinement, landlock_version()) if landlocked else None
-    if confinement.user is not None:
-        _become(confinement.user)
+    ruleset = _create_ruleset(sandbox, landlock_version()) if landlocked else None
+    if sandbox.user is not None:
+        _switch_user(sandbox.user)
     if os.geteuid() == 0:
         _drop_capabilities()
-    _checked("no_new_privs", _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+    _check_result("no_new_privs", _LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
     if ruleset is not None:
-        _checked("Landlock", _LIBC.syscall(_RESTRICT_SELF, ruleset, 0))
+        _check_result("Landlock", _LIBC.syscall(_RESTRICT_SELF, ruleset, 0))
         os.close(ruleset)
-    _refuse_calls(unix_sockets=confinement.unix_sockets)
+    _install_seccomp_filters(unix_sockets=sandbox.unix_sockets)
 
 
-def _ruleset(confinement: Confinement, version: int) -> int:
+def _create_ruleset(sandbox: Sandbox, version: int) -> int:
     """Landlock's rules, as a descriptor."""
     files = sum(rights for since, rights in _FILE_RIGHTS if version >= since)
-    restrict_network = confinement.connect_ports is not None and version >= _NETWORK_SINCE
+    restrict_network = sandbox.connect_ports is not None and version >= _NETWORK_SINCE
     handled = [
         files,
         (_BIND_TCP | _CONNECT_TCP) * restrict_network,
@@ -207,34 +207,34 @@ def _ruleset(confinement: Confinement, version: int) -> int:
     ]
     attributes = struct.pack("3Q", *handled)
     # An older kernel knows a shorter structure, and takes the longer one where the rest is zero.
-    ruleset = _checked(
+    ruleset = _check_result(
         "Landlock", _LIBC.syscall(_CREATE_RULESET, attributes, ctypes.c_size_t(len(attributes)), 0)
     )
-    for path, rights in _paths(confinement):
+    for path, rights in _allowed_paths(sandbox):
         _allow_path(ruleset, path, rights & files)
     if restrict_network:
-        for port in confinement.connect_ports or ():
+        for port in sandbox.connect_ports or ():
             rule = struct.pack("2Q", _CONNECT_TCP, port)
-            _checked(f"port {port}", _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PORT, rule, 0))
+            _check_result(f"port {port}", _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PORT, rule, 0))
     return ruleset
 
 
-def _paths(confinement: Confinement) -> Iterator[tuple[Path, int]]:
-    yield from _there([*_PUBLIC, *interpreter_folders()], _READ)
+def _allowed_paths(sandbox: Sandbox) -> Iterator[tuple[Path, int]]:
+    yield from _existing([*_SYSTEM_READ_PATHS, *interpreter_folders()], _READ)
     # ``collegium.http.ca_bundle``; never a folder, in which keys might lie.
-    yield from _there(filter(os.path.isfile, [os.environ.get("COLLEGIUM_CA_FILE", "")]), _READ)
-    yield from _there(_DEVICES, _USE_DEVICE)
-    if confinement.gpus:
+    yield from _existing(filter(os.path.isfile, [os.environ.get("COLLEGIUM_CA_FILE", "")]), _READ)
+    yield from _existing(_DEVICES, _USE_DEVICE)
+    if sandbox.gpus:
         yield from ((path, _USE_DEVICE) for pattern in _GPU_DEVICES for path in Path("/dev").glob(pattern))
         # NVIDIA's driver gives up where it cannot write the names of its threads there. Root could write
         # the kernel's settings there too.
-        if os.geteuid() != 0 or confinement.user is not None:
+        if os.geteuid() != 0 or sandbox.user is not None:
             yield Path("/proc"), _WRITE_FILE
-    yield from ((path, _READ) for path in confinement.read)
-    yield from ((path, _WRITE) for path in confinement.write)
+    yield from ((path, _READ) for path in sandbox.read)
+    yield from ((path, _WRITE) for path in sandbox.write)
 
 
-def _there(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, int]]:
+def _existing(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, int]]:
     return ((Path(path), rights) for path in paths if os.path.exists(path))
 
 
@@ -254,12 +254,12 @@ def _allow_path(ruleset: int, path: Path, rights: int) -> None:
     try:
         descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     except OSError as error:
-        raise ConfinementError(f"{path}: {error.strerror}") from error
+        raise SandboxError(f"{path}: {error.strerror}") from error
     try:
         if not os.path.isdir(path):
-            rights &= _OF_FILES
+            rights &= _NON_DIRECTORY_RIGHTS
         rule = struct.pack("=Qi", rights, descriptor)
-        _checked(str(path), _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PATH, rule, 0))
+        _check_result(str(path), _LIBC.syscall(_ADD_RULE, ruleset, _RULE_PATH, rule, 0))
     finally:
         os.close(descriptor)
 
@@ -269,71 +269,77 @@ def hide_other_processes() -> None:
 
     In a container root may not; then it sees other processes' command lines, as every user does.
     """
-    if _LIBC.unshare(_CLONE_NEW_MOUNTS) != 0:
+    if _LIBC.unshare(_CLONE_NEWNS) != 0:
         return
-    _checked("mounts", _LIBC.mount(None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None))
+    _check_result("mounts", _LIBC.mount(None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None))
     _LIBC.mount(b"proc", b"/proc", b"proc", ctypes.c_ulong(0), b"hidepid=ptraceable")
 
 
-def _become(user: str) -> None:
+def _switch_user(user: str) -> None:
     try:
         entry = pwd.getpwnam(user)
         os.initgroups(user, entry.pw_gid)
         os.setresgid(entry.pw_gid, entry.pw_gid, entry.pw_gid)
         os.setresuid(entry.pw_uid, entry.pw_uid, entry.pw_uid)
     except KeyError:
-        raise ConfinementError(f"there is no user {user}") from None
+        raise SandboxError(f"there is no user {user}") from None
     except PermissionError as error:
-        raise ConfinementError(f"only root can start a process as {user}") from error
+        raise SandboxError(f"only root can start a process as {user}") from error
     os.environ |= {"USER": user, "LOGNAME": user}
 
 
 def _drop_capabilities() -> None:
     header = struct.pack("Ii", _CAPABILITY_VERSION, 0)
     held = ctypes.create_string_buffer(24)
-    _checked("capabilities", _LIBC.capget(header, held))
+    _check_result("capabilities", _LIBC.capget(header, held))
     kept = struct.unpack_from("I", held, 4)[0] & _KEPT_CAPABILITIES
-    _checked("capabilities", _LIBC.capset(header, struct.pack("6I", kept, kept, 0, 0, 0, 0)))
+    _check_result("capabilities", _LIBC.capset(header, struct.pack("6I", kept, kept, 0, 0, 0, 0)))
 
 
-def _refuse_calls(*, unix_sockets: bool) -> None:
+def _install_seccomp_filters(*, unix_sockets: bool) -> None:
     """Have the calls for keyrings fail and, unless permitted, those for Unix sockets.
 
     Pairs of sockets stay possible, of the kinds that stay connected to each other.
 
     Raises:
-        ConfinementError: on a machine whose system calls are not known here.
+        SandboxError: on a machine whose system calls are not known here.
     """
     if platform.machine() not in _SYSTEM_CALLS:
-        raise ConfinementError(f"Unix sockets and keyrings cannot be refused on {platform.machine()}")
+        raise SandboxError(f"Unix sockets and keyrings cannot be refused on {platform.machine()}")
     architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
     for call in key_calls:
-        _refuse_call(architecture, call)
+        _deny_syscall(architecture, call)
     if not unix_sockets:
-        _refuse_call(architecture, _RING_CALL)
-        _refuse_call(architecture, socket_call, but_for=_SOCKET_FAMILIES)
-        _refuse_call(architecture, pair_call, but_for=_PAIR_TYPES, argument=1, mask=_TYPE_WITHOUT_FLAGS)
+        _deny_syscall(architecture, _IO_URING_SETUP)
+        _deny_syscall(architecture, socket_call, allowed_values=_SOCKET_FAMILIES)
+        _deny_syscall(
+            architecture, pair_call, allowed_values=_PAIR_TYPES, argument=1, mask=_TYPE_WITHOUT_FLAGS
+        )
 
 
-def _refuse_call(
-    architecture: int, call: int, but_for: tuple[int, ...] = (), argument: int = 0, mask: int = 0xFFFFFFFF
+def _deny_syscall(
+    architecture: int,
+    call: int,
+    allowed_values: tuple[int, ...] = (),
+    argument: int = 0,
+    mask: int = 0xFFFFFFFF,
 ) -> None:
     """Have a system call fail, but for some values of one of its arguments."""
-    load, keep, equal, at_least, answer = 0x20, 0x54, 0x15, 0x35, 0x06
-    refuse = 7 + len(but_for)
-    allow = refuse + 1
+    load, bitwise_and, equal, at_least, ret = 0x20, 0x54, 0x15, 0x35, 0x06
+    deny = 7 + len(allowed_values)
+    allow = deny + 1
     # Each line: what, the line to go to when it is so, the one when it is not, the value.
     program = [
         (load, 1, 1, 4),  # the architecture
-        (equal, 2, refuse, architecture),
+        (equal, 2, deny, architecture),
         (load, 3, 3, 0),  # the call's number
-        (at_least, refuse, 4, _OTHER_NUMBERS),
+        (at_least, deny, 4, _X32_SYSCALL_BIT),
         (equal, 5, allow, call),
         (load, 6, 6, 16 + 8 * argument),
-        (keep, 7, 7, mask),
-        *((equal, allow, line, value) for line, value in enumerate(but_for, start=8)),
-        (answer, 0, 0, 0x00050000 | errno.EACCES),
-        (answer, 0, 0, 0x7FFF0000),
+        (bitwise_and, 7, 7, mask),
+        *((equal, allow, line, value) for line, value in enumerate(allowed_values, start=8)),
+        (ret, 0, 0, 0x00050000 | errno.EACCES),
+        (ret, 0, 0, 0x7FFF0000),
     ]
     lines = [
         # The kernel counts from the next line on.
@@ -342,16 +348,16 @@ def _refuse_call(
     ]
     code = ctypes.create_string_buffer(b"".join(lines))
     head = struct.pack("HxxxxxxP", len(lines), ctypes.addressof(code))
-    _checked("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, head, 0, 0))
+    _check_result("seccomp", _LIBC.prctl(_PR_SET_SECCOMP, 2, head, 0, 0))
 
 
-def _checked(what: str, result: int) -> int:
+def _check_result(what: str, result: int) -> int:
     if result < 0:
-        raise ConfinementError(f"{what}: {os.strerror(ctypes.get_errno())}")
+        raise SandboxError(f"{what}: {os.strerror(ctypes.get_errno())}")
     return result
 
 
-def _arguments() -> argparse.Namespace:
+def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="collegium.system.sandbox",
         description="run a command that keeps only what is named of this machine",
@@ -369,11 +375,11 @@ def _arguments() -> argparse.Namespace:
 
 def main() -> None:
     """Confine this process and become the command."""
-    arguments = _arguments()
+    arguments = _parse_arguments()
     ports = tuple(arguments.connect or ()) if arguments.connect or arguments.no_network else None
     try:
-        confine(
-            Confinement(
+        enter_sandbox(
+            Sandbox(
                 read=tuple(arguments.read),
                 write=tuple(arguments.write),
                 connect_ports=ports,
@@ -383,7 +389,7 @@ def main() -> None:
             )
         )
         os.execvp(arguments.command[0], arguments.command)
-    except ConfinementError as error:
+    except SandboxError as error:
         sys.exit(f"cannot be confined: {error}")
     except OSError as error:
         sys.exit(f"{arguments.command[0]}: {error.strerror}")

@@ -15,7 +15,7 @@ from typing import Any, Literal, TypeVar
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
 
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
 from contracts.sanitize import first_fault
@@ -27,7 +27,7 @@ _Model = TypeVar("_Model", bound=BaseModel)
 _COMMENT_CHARACTERS = 100
 
 
-class InvalidSettings(ProtocolError):
+class InvalidSettingsError(ProtocolError):
     """A settings file is missing, is not TOML, or a setting in it is wrong."""
 
     code = "bad_settings"
@@ -35,19 +35,19 @@ class InvalidSettings(ProtocolError):
 
 def default_folder(machine: Machine) -> Path:
     """Where ``init`` puts everything unless it is told otherwise."""
-    return _of_the_system(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
+    return _system_folder(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
 
 
 def find_settings(machine: Machine, given: Path | None) -> Path:
-    """The file that was given, else the one at a usual place. Raises InvalidSettings."""
+    """The file that was given, else the one at a usual place. Raises InvalidSettingsError."""
     name = f"{machine}.toml"
     if given is not None:
         return (given / name if os.path.isdir(given) else given).absolute()
-    usual = dict.fromkeys(folder / name for folder in (default_folder(machine), _of_the_system(machine)))
-    if found := next(filter(os.path.exists, usual), None):
+    candidates = dict.fromkeys(folder / name for folder in (default_folder(machine), _system_folder(machine)))
+    if found := next(filter(os.path.exists, candidates), None):
         return found
-    raise InvalidSettings(
-        f"this machine has no {' and no '.join(map(str, usual))}: run `collegium {machine} init`, "
+    raise InvalidSettingsError(
+        f"this machine has no {' and no '.join(map(str, candidates))}: run `collegium {machine} init`, "
         f"or name the file in {CONFIG_VARIABLE}"
     )
 
@@ -61,15 +61,15 @@ def read_settings(
     ``delegated`` settings are exempt: root becomes their owner before it uses them.
 
     Raises:
-        InvalidSettings: the message names the file and the line or the setting.
+        InvalidSettingsError: the message names the file and the line or the setting.
     """
-    document = _document(path)
+    document = _load_toml(path)
     try:
         settings = model.model_validate(document if table is None else document.get(table, {}))
     except ValidationError as error:
         where = "" if table is None else f"[{table}] "
-        raise InvalidSettings(f"{path}, {where}{first_fault(error, 'the settings')}") from error
-    settings = below(path.resolve().parent, settings)
+        raise InvalidSettingsError(f"{path}, {where}{first_fault(error, 'the settings')}") from error
+    settings = resolve_paths(path.resolve().parent, settings)
     require_safe_paths(path, {name: value for name, value in settings if name not in delegated})
     return settings
 
@@ -78,42 +78,42 @@ def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
     """Refuse, if this process is root, settings of ``file`` that name a path which another user controls.
 
     Raises:
-        InvalidSettings: The message names the setting.
+        InvalidSettingsError: The message names the setting.
     """
     for name, value in values.items():
         if isinstance(value, Path):
             try:
                 require_root_only(value, recursive=True)
-            except UnsafePath as error:
-                raise InvalidSettings(f"{file}, {name}: {error}") from error
+            except UnsafePathError as error:
+                raise InvalidSettingsError(f"{file}, {name}: {error}") from error
 
 
 def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
-    """What a file sets, unchecked but for the names. Raises InvalidSettings."""
-    values = _document(path)
+    """What a file sets, unchecked but for the names. Raises InvalidSettingsError."""
+    values = _load_toml(path)
     for name in values:
         require_known(name, names, str(path))
     return values
 
 
 def require_known(name: str, names: Collection[str], where: str) -> None:
-    """Refuse a name that is no setting, and say the nearest that is. Raises InvalidSettings."""
+    """Refuse a name that is no setting, and say the nearest that is. Raises InvalidSettingsError."""
     if name not in names:
         (nearest,) = get_close_matches(name.lower().removeprefix("collegium_"), names, n=1, cutoff=0)
-        raise InvalidSettings(f"{where}: there is no setting {name!r}; the nearest is {nearest}")
+        raise InvalidSettingsError(f"{where}: there is no setting {name!r}; the nearest is {nearest}")
 
 
-def below(folder: Path, settings: _Model) -> _Model:
+def resolve_paths(folder: Path, settings: _Model) -> _Model:
     """The settings with their relative paths starting at ``folder``."""
     paths = {name: folder / value for name, value in settings if isinstance(value, Path)}
     return settings.model_copy(update=paths)
 
 
-def commented(model: type[BaseModel], values: Mapping[str, Any]) -> str:
+def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
     """TOML with every setting under its explanation; one without a value is a comment, with an example."""
     parts = []
-    for name, field in _settings(model):
-        lines = textwrap.wrap(_explanation(field), _COMMENT_CHARACTERS, break_on_hyphens=False)
+    for name, field in _documented_fields(model):
+        lines = textwrap.wrap(_description(field), _COMMENT_CHARACTERS, break_on_hyphens=False)
         lines = [f"# {line}" for line in lines]
         if values.get(name) is not None:
             lines.append(f"{name} = {_toml(values[name])}")
@@ -123,40 +123,42 @@ def commented(model: type[BaseModel], values: Mapping[str, Any]) -> str:
     return "\n\n".join(parts) + "\n"
 
 
-def reference(model: type[BaseModel]) -> str:
+def render_reference(model: type[BaseModel]) -> str:
     """A Markdown table of the settings."""
     rows = ["| setting | if it is left out | what it is |", "|---|---|---|"]
-    for name, field in _settings(model):
+    for name, field in _documented_fields(model):
         if field.is_required():
             default = "an error"
         else:
             default = "none" if field.default is None else f"`{_toml(field.default)}`"
-        rows.append(f"| `{name}` | {default} | {_explanation(field)} |")
+        rows.append(f"| `{name}` | {default} | {_description(field)} |")
     return "\n".join(rows) + "\n"
 
 
-def _document(path: Path) -> dict[str, Any]:
+def _load_toml(path: Path) -> dict[str, Any]:
     try:
         require_root_only(path, may_be_new=False)
         return tomllib.loads(read_text(path))
-    except UnsafePath as error:
-        raise InvalidSettings(str(error)) from error
+    except UnsafePathError as error:
+        raise InvalidSettingsError(str(error)) from error
     except OSError as error:
-        raise InvalidSettings(f"the settings in {path} cannot be read: {error.strerror}") from error
+        raise InvalidSettingsError(f"the settings in {path} cannot be read: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
-        raise InvalidSettings(f'{path} is not TOML: {error}; a line is name = "text" or name = 12') from error
+        raise InvalidSettingsError(
+            f'{path} is not TOML: {error}; a line is name = "text" or name = 12'
+        ) from error
 
 
-def _of_the_system(machine: Machine) -> Path:
+def _system_folder(machine: Machine) -> Path:
     return Path("/var/lib") / f"collegium-{machine}"
 
 
-def _settings(model: type[BaseModel]) -> Iterator[tuple[str, FieldInfo]]:
+def _documented_fields(model: type[BaseModel]) -> Iterator[tuple[str, FieldInfo]]:
     """Those with an explanation; a table has none, its own settings have."""
     return ((name, field) for name, field in model.model_fields.items() if field.description)
 
 
-def _explanation(field: FieldInfo) -> str:
+def _description(field: FieldInfo) -> str:
     return " ".join((field.description or "").replace("``", "`").split())
 
 

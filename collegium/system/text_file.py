@@ -10,7 +10,7 @@ from pathlib import Path
 MAX_BYTES = 1 << 20
 
 
-def text_of(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     """The text in a file's bytes, without a byte order mark, each line ended by a line feed.
 
     Raises:
@@ -25,7 +25,7 @@ def text_of(data: bytes) -> str:
 
 
 def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
-    """The text of a small file, as ``text_of`` gives it.
+    """The text of a small file, as ``decode_text`` gives it.
 
     Raises:
         OSError: it cannot be read, is too large, or is no text; ``strerror`` says which.
@@ -35,7 +35,7 @@ def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
     try:
         if len(data) > max_bytes:
             raise OSError(errno.EFBIG, f"it has more than {max_bytes} bytes")
-        return text_of(data)
+        return decode_text(data)
     except OSError as error:
         error.filename = str(path)
         raise

@@ -19,7 +19,7 @@ import httpx
 from collegium.chain.address import EndpointUrl
 from collegium.http.client import UNCOMPRESSED, open_client, uncompressed_chunks
 from collegium.http.deadline import deadline
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.verify.errors import ArtifactSourceError, VerificationTimeoutError
 from contracts.adapter.manifest import Buffer
 
@@ -133,7 +133,7 @@ def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
         return HttpSource(location, token=token)
     try:
         require_root_only(Path(location), recursive=True)
-    except UnsafePath as error:
+    except UnsafePathError as error:
         raise ArtifactSourceError(str(error)) from error
     return FolderSource(Path(location))
 

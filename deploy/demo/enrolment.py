@@ -12,7 +12,7 @@ from deploy.demo.networks import NetworkNode
 from deploy.demo.supervisor import LauncherError, Supervisor
 from deploy.demo.system import HubAddresses
 from deploy.network.machine import Failure, as_failures
-from deploy.network.node_setup import NewNode, make_node
+from deploy.network.node_setup import NodeOptions, set_up_node
 
 INVITE_LASTS_S = 3_600
 TIMEOUT_S = 120.0
@@ -23,7 +23,7 @@ def enrol_networks(
     layout: Layout,
     addresses: HubAddresses,
     session: Client,
-    new: Mapping[str, NewNode],
+    new: Mapping[str, NodeOptions],
 ) -> list[NetworkNode]:
     """Invite every network, make its node as ``node init`` does, and wait until the chain admits it.
 
@@ -42,7 +42,7 @@ def enrol_networks(
         )
         try:
             with as_failures():
-                made = make_node(layout.network(name), invite, new[name], None)
+                made = set_up_node(layout.network(name), invite, new[name], None)
         except Failure as failure:
             raise LauncherError(f"the node of {name}: {failure.words}") from failure
         nodes.append(NetworkNode(name, made.address, made.enrolment))

@@ -12,7 +12,7 @@ from deploy.demo.layout import Layout
 from deploy.demo.supervisor import LauncherError, Supervisor
 from deploy.demo.system import BIN, READY_TIMEOUT_S
 from deploy.network.machine import Failure, as_failures
-from deploy.network.node_setup import AUTHORITY, SERVER, certify
+from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
@@ -38,7 +38,7 @@ def start_hospitals(
                 _make_site(layout, name, hospital, model_cache)
     except Failure as failure:
         raise LauncherError(failure.words) from failure
-    servers = {name: Kit.load(layout.network(name) / SERVER) for name in network_names}
+    servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
     # Servers first: a hospital that finds none tries again only ten seconds later.
     supervisor.wait_for(
         lambda: all(
@@ -68,7 +68,7 @@ def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> No
     values = {
         "name": name,
         "network": network,
-        "authority": provision.read_ca_fingerprint(layout.network(network) / AUTHORITY),
+        "authority": provision.read_ca_fingerprint(layout.network(network) / CA_FOLDER),
         "data_folder": layout.data / network / name,
         "model_cache": model_cache,
         "kit": layout.federation(network) / name,

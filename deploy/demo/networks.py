@@ -12,7 +12,7 @@ from deploy.demo.layout import Layout
 from deploy.demo.ports import free_ports
 from deploy.demo.profile import Inner
 from deploy.demo.system import BIN, READY_TIMEOUT_S, HubAddresses
-from deploy.network.node_setup import NewNode
+from deploy.network.node_setup import NodeOptions
 from tier_local.policy.schema import read_policy
 
 POISONING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "poison")
@@ -37,11 +37,11 @@ def new_nodes(
     model_cache: Path,
     inner: Inner,
     inner_commands: Mapping[str, Sequence[str]],
-) -> dict[str, NewNode]:
+) -> dict[str, NodeOptions]:
     """What each network would tell ``collegium node init``; the hospitals' policies must be there."""
     ports = iter(free_ports(2 * len(names)))
     return {
-        name: NewNode(
+        name: NodeOptions(
             rpc_url=hub.rpc_url,
             network=_network(layout, name, model_cache, inner),
             server=(hosts.network(name).address, next(ports)) if inner is Inner.DEPLOYED else None,

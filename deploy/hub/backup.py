@@ -12,14 +12,14 @@ from typing import Literal
 from pydantic import BaseModel, ValidationError
 
 from collegium.cli.output import bad_input
-from collegium.system.files import PARTIAL
+from collegium.system.files import PARTIAL_PREFIX
 from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.deployment import Deployment
 from deploy.hub import steps
-from deploy.hub.certificates import key_of
-from deploy.hub.database_copy import copy_name, save_database
-from deploy.hub.folders import PRIVATE, PUBLIC, put
-from deploy.hub.settings_file import AUTHORITY
+from deploy.hub.certificates import key_path
+from deploy.hub.database_copy import dump_database, dump_file_name
+from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
+from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
@@ -29,10 +29,10 @@ from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 
 _MANIFEST = "backup.json"
-_EVER_UNIX_S = 1 << 40
+_FAR_FUTURE_UNIX_S = 1 << 40
 
 
-class Backup(BaseModel):
+class BackupManifest(BaseModel):
     """What a backup says of itself."""
 
     format: Literal["collegium.backup/1"] = "collegium.backup/1"
@@ -46,7 +46,7 @@ class Backup(BaseModel):
     """Artifacts whose bytes had another digest: they are left out."""
 
     @classmethod
-    def read(cls, folder: Path) -> "Backup":
+    def read(cls, folder: Path) -> "BackupManifest":
         """That of a folder, whose database is as it was written. Raises OSError, CommandError."""
         try:
             backup = cls.model_validate_json((folder / _MANIFEST).read_bytes())
@@ -59,24 +59,24 @@ class Backup(BaseModel):
         return backup
 
 
-def artifacts_of(folder: Path) -> ArtifactStore:
+def open_backup_artifacts(folder: Path) -> ArtifactStore:
     """Those of a backup."""
     return FolderArtifactStore(folder / "artifacts", 1 << 62)
 
 
-def save_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> Backup:
+def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> BackupManifest:
     """Write database and artifacts into a new folder. Raises OSError, CommandError."""
     require_no_restore(settings)
-    if (revision := steps.revision_in(settings)) is None:
+    if (revision := steps.read_schema_revision(settings)) is None:
         raise bad_input("the database is empty, and there is nothing to save: check database_url", "no_hub")
-    with _new_folder(out) as folder:
-        time_unix_s, database = int(time.time()), folder / copy_name(settings)
+    with _atomic_folder(out) as folder:
+        time_unix_s, database = int(time.time()), folder / dump_file_name(settings)
         # The database first: an artifact is stored before anything names it.
-        save_database(settings, database)
-        hub, copies, saved, damaged = user_of(settings), artifacts_of(folder), [], []
+        dump_database(settings, database)
+        hub, copies, saved, damaged = user_of(settings), open_backup_artifacts(folder), [], []
         with acting_as(hub):
             store = open_artifacts(settings)
-            digests = list(store.untouched_since(_EVER_UNIX_S)) if with_artifacts else []
+            digests = list(store.untouched_since(_FAR_FUTURE_UNIX_S)) if with_artifacts else []
         for digest in digests:
             try:
                 copies.put(digest, _read_as(hub, store, digest))
@@ -86,11 +86,11 @@ def save_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> 
             except NotFound:
                 continue  # swept meanwhile, because nothing names it
         facts = {"database": database.name, "database_sha256": _sha256(database)}
-        backup = Backup.model_validate(
+        backup = BackupManifest.model_validate(
             {"time_unix_s": time_unix_s, "revision": revision, "deployment": settings.deployment()}
             | {"artifacts": saved, "damaged": damaged, **facts}
         )
-        put(folder / _MANIFEST, backup.model_dump_json(indent=2).encode(), PRIVATE)
+        install_file(folder / _MANIFEST, backup.model_dump_json(indent=2).encode(), PRIVATE_MODE)
     return backup
 
 
@@ -106,45 +106,45 @@ def _read_as(user: User | None, store: ArtifactStore, digest: str) -> Iterator[b
         yield chunk
 
 
-def key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, User | None]]:
+def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, User | None]]:
     """By their names in a backup: the files that cannot be made again, each with its mode and owner."""
     hub = user_of(settings)
     files = {
-        "relayer": (settings.relayer_key_file, PRIVATE, hub),
-        "webhooks": (settings.webhook_key_file, PRIVATE, hub),
-        "oidc-client-secret": (settings.oidc_client_secret_file, PRIVATE, hub),
-        "artifact-credentials": (settings.artifact_credentials_file, PRIVATE, hub),
-        "certificate.pem": (settings.certificate_file, PUBLIC, None),
-        "certificate.key": (settings.certificate_key_file, PRIVATE, None),
-        "authority.pem": (settings.ca_file, PUBLIC, None),
-        "authority.key": (key_of(config.parent / AUTHORITY), PRIVATE, None),
+        "relayer": (settings.relayer_key_file, PRIVATE_MODE, hub),
+        "webhooks": (settings.webhook_key_file, PRIVATE_MODE, hub),
+        "oidc-client-secret": (settings.oidc_client_secret_file, PRIVATE_MODE, hub),
+        "artifact-credentials": (settings.artifact_credentials_file, PRIVATE_MODE, hub),
+        "certificate.pem": (settings.certificate_file, PUBLIC_MODE, None),
+        "certificate.key": (settings.certificate_key_file, PRIVATE_MODE, None),
+        "authority.pem": (settings.ca_file, PUBLIC_MODE, None),
+        "authority.key": (key_path(config.parent / CA_FILE), PRIVATE_MODE, None),
     }
     return {name: (file, mode, owner) for name, (file, mode, owner) in files.items() if file is not None}
 
 
-def save_keys(settings: Settings, config: Path, out: Path) -> None:
+def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
     """Write the keys into a new folder, with hub.toml and its passwords. Raises OSError, CommandError."""
-    with _new_folder(out) as folder:
-        put(folder / "hub.toml", config.read_bytes(), PRIVATE)
-        for name, (file, _, owner) in key_files(settings, config).items():
+    with _atomic_folder(out) as folder:
+        install_file(folder / "hub.toml", config.read_bytes(), PRIVATE_MODE)
+        for name, (file, _, owner) in list_key_files(settings, config).items():
             if file.exists():
                 with acting_as(owner):
                     require_root_only(file)
                     data = file.read_bytes()
-                put(folder / name, data, PRIVATE)
+                install_file(folder / name, data, PRIVATE_MODE)
 
 
-def require_new(out: Path) -> None:
+def require_new_folder(out: Path) -> None:
     """Raises CommandError unless a backup can have that name."""
     if out.exists():
         raise bad_input(f"{out} exists already; a backup goes into a new folder", "bad_file")
 
 
 @contextmanager
-def _new_folder(out: Path) -> Iterator[Path]:
+def _atomic_folder(out: Path) -> Iterator[Path]:
     """A folder that has its name only when it is whole, and on the disk."""
-    require_new(out)
-    folder = out.with_name(PARTIAL + out.name)
+    require_new_folder(out)
+    folder = out.with_name(PARTIAL_PREFIX + out.name)
     create_folders(out.parent)
     shutil.rmtree(folder, ignore_errors=True)  # of a run that was killed
     folder.mkdir(mode=0o700)

@@ -21,16 +21,16 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from collegium.system.checks import RENEW_DAYS
+from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.privileges import require_root_only
-from deploy.hub.folders import PRIVATE, PUBLIC, put
+from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
 from orchestrator.cli.users import User, acting_as
 
 _CLOCK_SKEW = timedelta(days=1)
-_LONG = timedelta(days=3650)
-_SHOWN = timedelta(days=820)
+_INTERNAL_LIFETIME = timedelta(days=3650)
+_PUBLIC_LIFETIME = timedelta(days=820)
 """Apple's systems take no server's certificate that lasts more than 825 days."""
-_SIGNS_CERTIFICATES = x509.KeyUsage(
+_CA_KEY_USAGE = x509.KeyUsage(
     digital_signature=False,
     content_commitment=False,
     key_encipherment=False,
@@ -43,28 +43,28 @@ _SIGNS_CERTIFICATES = x509.KeyUsage(
 )
 
 
-def key_of(certificate: Path) -> Path:
+def key_path(certificate: Path) -> Path:
     """Where the key of a certificate of the hub's own making is."""
     return certificate.with_suffix(".key")
 
 
-def keep_authority(file: Path) -> bool:
+def ensure_ca(file: Path) -> bool:
     """Make the hub's own authority, unless it is there; whether it was made. Raises OSError."""
     if file.exists():
         return False
-    key = _key(key_of(file))
-    name = _named(f"Collegium hub authority {x509.random_serial_number() % 16**8:08x}")
+    key = _ensure_key(key_path(file))
+    name = _common_name(f"Collegium hub authority {x509.random_serial_number() % 16**8:08x}")
     builder = (
-        _builder(name, name, key, key, _LONG)
+        _builder(name, name, key, key, _INTERNAL_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_SIGNS_CERTIFICATES, critical=True)
+        .add_extension(_CA_KEY_USAGE, critical=True)
     )
-    put(file, builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC)
+    install_file(file, builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC_MODE)
     return True
 
 
-def keep_certificate(
-    file: Path, hosts: tuple[str, ...], authority: Path | None, owner: User | None = None
+def ensure_certificate(
+    file: Path, hosts: tuple[str, ...], ca_file: Path | None, owner: User | None = None
 ) -> bool:
     """Make a server's certificate, signed by itself without an authority; whether it was made.
 
@@ -75,22 +75,28 @@ def keep_certificate(
         ValueError: a file is no certificate, or no key.
     """
     names = x509.SubjectAlternativeName([_alternative_name(host) for host in hosts])
-    issuer = None if authority is None else certificates_in(authority)[0]
-    if file.exists() and not _is_outdated(certificates_in(file)[0], names, issuer):
+    issuer = None if ca_file is None else load_certificates(ca_file)[0]
+    if file.exists() and not _is_outdated(load_certificates(file)[0], names, issuer):
         return False
-    key, name = _key(key_of(file), owner), _named(hosts[0][:64])
-    signer = key if authority is None else _read_key(key_of(authority))
+    key, name = _ensure_key(key_path(file), owner), _common_name(hosts[0][:64])
+    signer = key if ca_file is None else _read_key(key_path(ca_file))
     builder = (
-        _builder(name, issuer.subject if issuer else name, key, signer, _SHOWN if issuer else _LONG)
+        _builder(
+            name,
+            issuer.subject if issuer else name,
+            key,
+            signer,
+            _PUBLIC_LIFETIME if issuer else _INTERNAL_LIFETIME,
+        )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(names, critical=False)
     )
-    put(file, builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC)
+    install_file(file, builder.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM), PUBLIC_MODE)
     return True
 
 
-def certificates_in(file: Path) -> list[x509.Certificate]:
+def load_certificates(file: Path) -> list[x509.Certificate]:
     """Those in a file, the server's first. Raises OSError, ValueError."""
     try:
         return x509.load_pem_x509_certificates(file.read_bytes())
@@ -98,23 +104,23 @@ def certificates_in(file: Path) -> list[x509.Certificate]:
         raise ValueError(f"{file} holds no certificate in PEM") from None
 
 
-def fault_of(certificate: Path, key: Path, authority: Path | None, host: str) -> str | None:
+def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: str) -> str | None:
     """Why a client that trusts the authority (None: the system's) would not take a server with these files.
 
     Raises:
         OSError, ValueError: a file cannot be read, or is no certificate.
     """
-    for file in (certificate, *([authority] if authority else [])):
-        certificates_in(file)
+    for file in (certificate, *([ca_file] if ca_file else [])):
+        load_certificates(file)
     key.open("rb").close()
-    of_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        of_server.load_cert_chain(certificate, key, password="")
+        server_context.load_cert_chain(certificate, key, password="")
     except ssl.SSLError:
         return f"{key} is not the key of the first certificate in {certificate}, or has a password"
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = ssl.create_default_context(cafile=authority).wrap_bio(to_client, to_server, server_hostname=host)
-    server = of_server.wrap_bio(to_server, to_client, server_side=True)
+    client = ssl.create_default_context(cafile=ca_file).wrap_bio(to_client, to_server, server_hostname=host)
+    server = server_context.wrap_bio(to_server, to_client, server_side=True)
     try:
         for end in (client, server, client):
             with suppress(ssl.SSLWantReadError):
@@ -132,10 +138,12 @@ def _is_outdated(
 ) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer or certificate)
-        has = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        current_names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
         return False
-    return has != names or certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(days=RENEW_DAYS)
+    return current_names != names or certificate.not_valid_after_utc < datetime.now(UTC) + timedelta(
+        days=RENEWAL_WINDOW_DAYS
+    )
 
 
 def _alternative_name(host: str) -> x509.GeneralName:
@@ -145,10 +153,12 @@ def _alternative_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host.encode("idna").decode())
 
 
-def _key(file: Path, owner: User | None = None) -> ec.EllipticCurvePrivateKey:
+def _ensure_key(file: Path, owner: User | None = None) -> ec.EllipticCurvePrivateKey:
     if not file.exists():
         key = ec.generate_private_key(ec.SECP256R1())
-        put(file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), PRIVATE, owner)
+        install_file(
+            file, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()), PRIVATE_MODE, owner
+        )
     with acting_as(owner):
         return _read_key(file)
 
@@ -161,7 +171,7 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
     raise ValueError(f"{file} is no key of the hub's making")
 
 
-def _named(name: str) -> x509.Name:
+def _common_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
@@ -170,7 +180,7 @@ def _builder(
     issuer: x509.Name,
     key: ec.EllipticCurvePrivateKey,
     signer: ec.EllipticCurvePrivateKey,
-    lasts: timedelta,
+    lifetime: timedelta,
 ) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
     return (
@@ -180,7 +190,7 @@ def _builder(
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _CLOCK_SKEW)
-        .not_valid_after(now + lasts)
+        .not_valid_after(now + lifetime)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(
             x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False

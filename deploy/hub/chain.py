@@ -19,7 +19,7 @@ from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import address_of
 from contracts.protocol.views import calldata
-from deploy.hub.expiry_checks import gas_ending, gas_price_wei, rounds_of_gas
+from deploy.hub.expiry_checks import check_gas_balance, count_affordable_rounds, gas_price_wei
 from orchestrator.chain.deploy import deploy
 from orchestrator.settings import Settings
 
@@ -28,7 +28,7 @@ DEPLOYMENT_GAS = 30_000_000
 _CHECKS = {"ok": ok, "warning": note, "failed": failed}
 
 
-class Founding(BaseModel):
+class DeploymentPlan(BaseModel):
     """What the contracts of a new consortium are made with."""
 
     members: tuple[str, ...]
@@ -41,15 +41,15 @@ class Founding(BaseModel):
     randomness: str | None = None
 
 
-def relayer_of(settings: Settings) -> str:
+def read_relayer_address(settings: Settings) -> str:
     """The address of the hub's account. Raises ChainKeyError, SettingsError."""
     return address_of(read_key(settings.relayer_key()))
 
 
-def found(settings: Settings, founding: Founding) -> Deployment:
+def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
     """Deploy the contracts at the relayer's cost. Raises CommandError, ChainError."""
-    relayer, chain = relayer_of(settings), Rpc(settings.chain_rpc_url())
-    if relayer in founding.members:
+    relayer, chain = read_relayer_address(settings), Rpc(settings.chain_rpc_url())
+    if relayer in plan.members:
         raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
     for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
         if finding.status == "failed":
@@ -66,14 +66,14 @@ def found(settings: Settings, founding: Founding) -> Deployment:
     return deploy(
         settings.chain_rpc_url(),
         read_key(settings.relayer_key()),
-        founding.members,
-        founding.threshold,
-        helper=founding.helper or relayer,
-        min_phase_s=founding.min_phase_s,
-        token=founding.token,
-        test_token_holder=founding.test_token_holder,
-        collateral=founding.collateral,
-        randomness=founding.randomness,
+        plan.members,
+        plan.threshold,
+        helper=plan.helper or relayer,
+        min_phase_s=plan.min_phase_s,
+        token=plan.token,
+        test_token_holder=plan.test_token_holder,
+        collateral=plan.collateral,
+        randomness=plan.randomness,
     )
 
 
@@ -86,7 +86,7 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
         raise bad_input(f"{message}: check that file and rpc_url", "wrong_contracts") from error
 
 
-def chain_checks(settings: Settings) -> Iterator[Check]:
+def check_chain(settings: Settings) -> Iterator[Check]:
     """Endpoints, clock, code, the relayer's right and its gas. Raises CommandError, ChainError."""
     # An unsuitable chain is a likely reason why `hub init` has not written the deployment file.
     deployment = settings.deployment() if settings.deployment_file.exists() else None
@@ -95,15 +95,15 @@ def chain_checks(settings: Settings) -> Iterator[Check]:
         yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.message) for each in findings)
         if any(each.status == "failed" for each in findings):
             return
-    deployment, relayer = settings.deployment(), relayer_of(settings)
+    deployment, relayer = settings.deployment(), read_relayer_address(settings)
     require_contracts(settings.chain_rpc_url(), deployment)
     yield ok("contracts", "they have this version's code")
     chain = Rpc(settings.chain_rpc_url(), deployment.chain_id)
     yield _randomness_check(chain, deployment)
     if chain.call(deployment.registry, calldata("Registry", "helper"))[12:].hex() != relayer[2:].lower():
         yield failed("relayer", f"it may not request rounds: the council orders name_helper helper={relayer}")
-    rounds = rounds_of_gas(chain, relayer)
-    if sentence := gas_ending(rounds, relayer, ()):
+    rounds = count_affordable_rounds(chain, relayer)
+    if sentence := check_gas_balance(rounds, relayer, ()):
         yield (note if rounds else failed)("gas", sentence)
     else:
         yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at today's price")
@@ -121,6 +121,6 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
     )
 
 
-def anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
+def read_anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
     """What these accounts have anchored of the audit log. Raises ChainError."""
     return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

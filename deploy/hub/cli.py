@@ -18,10 +18,10 @@ from collegium.cli.output import (
     reporting,
     say,
 )
-from collegium.system.checks import all_pass, words_of
-from deploy.hub.chain import Founding
-from deploy.hub.errors import in_words
-from deploy.hub.parts import COLLEGIUM, Part, addresses, become_part
+from collegium.system.checks import all_pass, format_checks
+from deploy.hub.chain import DeploymentPlan
+from deploy.hub.errors import translate_errors
+from deploy.hub.parts import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import deployment_in
 from orchestrator.cli.server import ConfigOption, record_here, require_schema, settings_or_error
@@ -33,51 +33,55 @@ app = Commands(no_args_is_help=True, add_completion=False, help="The hub on this
 _NEW, _CONTRACTS = "A new hub", "Its contracts"
 
 
-def _new(help: str, envvar: str | None = None) -> object:
+def _hub_option(help: str, envvar: str | None = None) -> object:
     return typer.Option(help=help, envvar=envvar, rich_help_panel=_NEW)
 
 
-def _contracts(help: str, least: int | None = None, most: int | None = None) -> object:
-    return typer.Option(help=help, min=least, max=most, rich_help_panel=_CONTRACTS)
+def _contract_option(help: str, minimum: int | None = None, maximum: int | None = None) -> object:
+    return typer.Option(help=help, min=minimum, max=maximum, rich_help_panel=_CONTRACTS)
 
 
 @app.answering("init")
-@in_words()
+@translate_errors()
 def init(
-    public_url: Annotated[str | None, _new("Where others reach the hub.", "COLLEGIUM_PUBLIC_URL")] = None,
-    rpc_url: Annotated[str | None, _new("The chain's JSON-RPC.", "COLLEGIUM_RPC_URL")] = None,
+    public_url: Annotated[
+        str | None, _hub_option("Where others reach the hub.", "COLLEGIUM_PUBLIC_URL")
+    ] = None,
+    rpc_url: Annotated[str | None, _hub_option("The chain's JSON-RPC.", "COLLEGIUM_RPC_URL")] = None,
     database_url: Annotated[
-        str | None, _new("postgresql://…; else SQLite.", "COLLEGIUM_DATABASE_URL")
+        str | None, _hub_option("postgresql://…; else SQLite.", "COLLEGIUM_DATABASE_URL")
     ] = None,
-    certificate_file: Annotated[Path | None, _new("The hub's certificate; else it makes one.")] = None,
-    certificate_key_file: Annotated[Path | None, _new("The key of that certificate.")] = None,
-    ca_file: Annotated[Path | None, _new("Its authority's certificate, if that is private.")] = None,
-    set: Annotated[list[str] | None, _new("NAME=VALUE: any other setting; repeat it.")] = None,
-    deployment: Annotated[Path | None, _contracts("The deployment file of contracts that exist.")] = None,
+    certificate_file: Annotated[Path | None, _hub_option("The hub's certificate; else it makes one.")] = None,
+    certificate_key_file: Annotated[Path | None, _hub_option("The key of that certificate.")] = None,
+    ca_file: Annotated[Path | None, _hub_option("Its authority's certificate, if that is private.")] = None,
+    set: Annotated[list[str] | None, _hub_option("NAME=VALUE: any other setting; repeat it.")] = None,
+    deployment: Annotated[
+        Path | None, _contract_option("The deployment file of contracts that exist.")
+    ] = None,
     member: Annotated[
-        list[str] | None, _contracts("Or: the address of a council's member; repeat it.")
+        list[str] | None, _contract_option("Or: the address of a council's member; repeat it.")
     ] = None,
-    threshold: Annotated[int | None, _contracts("How many members must sign an order.", 1)] = None,
-    helper: Annotated[str | None, _contracts("Who may request rounds; else the relayer.")] = None,
-    min_phase_s: Annotated[int, _contracts("No phase may be shorter.", 1, 604_800)] = 600,
-    token: Annotated[str | None, _contracts("An ERC-20: with it, there is a treasury.")] = None,
-    test_token_holder: Annotated[str | None, _contracts("Or: who gets a new test token.")] = None,
-    collateral: Annotated[int, _contracts("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
+    threshold: Annotated[int | None, _contract_option("How many members must sign an order.", 1)] = None,
+    helper: Annotated[str | None, _contract_option("Who may request rounds; else the relayer.")] = None,
+    min_phase_s: Annotated[int, _contract_option("No phase may be shorter.", 1, 604_800)] = 600,
+    token: Annotated[str | None, _contract_option("An ERC-20: with it, there is a treasury.")] = None,
+    test_token_holder: Annotated[str | None, _contract_option("Or: who gets a new test token.")] = None,
+    collateral: Annotated[int, _contract_option("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
     randomness: Annotated[
-        str | None, _contracts("The address of your own IRandomness; else seeds are block hashes.")
+        str | None, _contract_option("The address of your own IRandomness; else seeds are block hashes.")
     ] = None,
     _config: ConfigOption = None,
 ) -> Answer:
     """Make all that a hub needs and lacks. Run again, it goes on where it ended."""
-    from deploy.hub.init import checked_founding, initialise
+    from deploy.hub.init import initialise, validate_plan
 
     if bool(member) != bool(threshold) or (member and deployment):
         raise bad_input("name either --member and --threshold, or --deployment", "bad_council")
     if randomness and not member:
         raise bad_input("--randomness is for new contracts: add --member and --threshold", "bad_usage")
-    founding = None
+    plan = None
     if member and threshold:
-        founding = Founding(
+        plan = DeploymentPlan(
             members=tuple(member),
             threshold=threshold,
             helper=helper,
@@ -87,7 +91,7 @@ def init(
             collateral=collateral,
             randomness=randomness,
         )
-        founding = checked_founding(founding)
+        plan = validate_plan(plan)
     files = {
         "certificate_file": certificate_file,
         "certificate_key_file": certificate_key_file,
@@ -98,33 +102,35 @@ def init(
         "rpc_url": rpc_url,
         "database_url": database_url,
     }
-    chosen: dict[str, object] = {
+    overrides: dict[str, object] = {
         name: value for name, _, value in (each.partition("=") for each in set or ())
     }
-    chosen |= {name: str(file.absolute()) for name, file in files.items() if file is not None}
-    chosen |= {name: url for name, url in urls.items() if url is not None}
-    config = _config_to_make()
-    made = _told(initialise(config, chosen, founding, deployment_in(deployment) if deployment else None))
+    overrides |= {name: str(file.absolute()) for name, file in files.items() if file is not None}
+    overrides |= {name: url for name, url in urls.items() if url is not None}
+    config = _target_config()
+    created = _report_steps(
+        initialise(config, overrides, plan, deployment_in(deployment) if deployment else None)
+    )
     there = "" if config == DEFAULT_FILE else f" --config '{config}'"
     by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
     words = f"Next: `collegium hub doctor{there}`, then {by_systemd}`collegium hub start{there}`"
-    return Answer({"config": str(config), "made": made}, words if made else f"all was there. {words}")
+    return Answer({"config": str(config), "made": created}, words if created else f"all was there. {words}")
 
 
 @app.command()
 def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
     """Try in small all that the hub will do, and say what to mend. Exit code 1: something failed."""
     from collegium.system.checks import failed
-    from deploy.hub.doctor import examine
+    from deploy.hub.doctor import run_checks
 
     try:
-        with in_words():
-            found = examine(*_hub())
+        with translate_errors():
+            found = run_checks(*_load_hub())
     except CommandError as error:
         found = iter([failed("settings", str(error))])
     checks = []
     for check in found:
-        say(words_of([check]))
+        say(format_checks([check]))
         checks.append(check)
     if as_json:
         typer.echo(json.dumps({"ok": all_pass(checks), "data": {"checks": [c.model_dump() for c in checks]}}))
@@ -133,26 +139,28 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 
 @app.command()
 @reporting
-@in_words()
+@translate_errors()
 def start(
-    only: Annotated[Part | None, typer.Option(help="Be this part alone, as units and containers do.")] = None,
+    only: Annotated[
+        Component | None, typer.Option(help="Be this part alone, as units and containers do.")
+    ] = None,
     _config: ConfigOption = None,
 ) -> None:
     """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
-    from deploy.hub.ports import is_taken
+    from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
     from orchestrator.cli.server import require_no_restore, require_strength
     from orchestrator.cli.users import acting_as, user_of
     from orchestrator.monitoring.logs import configure_logs
 
-    if only in (Part.SUPERLINK, Part.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
+    if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
         # In a container these two are not given hub.toml, and the environment says all that they need.
-        become_part(only, settings_or_error())
-    settings, config = _hub()
+        exec_component(only, settings_or_error())
+    settings, config = _load_hub()
     os.environ["COLLEGIUM_CONFIG"] = str(config)
     if only is not None:
-        become_part(only, settings)
+        exec_component(only, settings)
     # What no second start mends.
     require_no_restore(settings)
     find_nginx()
@@ -160,36 +168,41 @@ def start(
         require_strength(settings)
         require_schema(settings)
         settings.deployment()
-    for part, address in addresses(settings).items():
-        if is_taken(address):
-            raise CommandError(f"port {address[1]} of the {part} is taken: does the hub run already?")
+    for component, address in listen_addresses(settings).items():
+        if is_port_in_use(address):
+            raise CommandError(f"port {address[1]} of the {component} is taken: does the hub run already?")
     configure_logs(settings.log_format == "lines")
-    supervise({part: [str(COLLEGIUM), "hub", "start", "--only", part] for part in Part})
+    supervise(
+        {
+            component: [str(COLLEGIUM_EXECUTABLE), "hub", "start", "--only", component]
+            for component in Component
+        }
+    )
 
 
 @app.answering("backup")
-@in_words()
+@translate_errors()
 def backup(
     out: Annotated[Path | None, typer.Option(help="A new folder for database and artifacts.")] = None,
     keys_out: Annotated[Path | None, typer.Option(help="A new folder for keys and hub.toml.")] = None,
     _config: ConfigOption = None,
 ) -> Answer:
     """Save the hub, while it runs. Keep the keys elsewhere than the data."""
-    from deploy.hub.backup import require_new, save_data, save_keys
+    from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
     from orchestrator.cli.users import acting_as, user_of
 
-    settings, config = _hub()
+    settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]
     if not folders or (len(folders) == 2 and Path(os.path.commonpath(folders)) in folders):
         raise bad_input("name --out, --keys-out, or both as folders that are apart", "bad_usage")
     for folder in folders:
-        require_new(folder)
+        require_new_folder(folder)
     lines, saved = [], None
     if out is not None:
-        saved = save_data(settings, out.absolute())
+        saved = back_up_data(settings, out.absolute())
         lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
     if keys_out is not None:
-        save_keys(settings, config, keys_out.absolute())
+        back_up_keys(settings, config, keys_out.absolute())
         lines.append(
             f"the keys and hub.toml are in {keys_out}, not encrypted: keep them where nobody reads them"
         )
@@ -203,7 +216,7 @@ def backup(
 
 
 @app.answering("restore")
-@in_words()
+@translate_errors()
 def restore(
     folder: Annotated[Path, typer.Argument(help="What `backup --out` made.")],
     keys: Annotated[
@@ -215,12 +228,12 @@ def restore(
     """Make a hub that does not run what a backup says. It catches up with the chain when it is started."""
     from deploy.hub.restore import restore as run
 
-    made = _told(run(_config_to_make(), folder.absolute(), keys, may_replace=replace))
-    return Answer({"made": made}, "Next: `collegium hub doctor`, start the hub, and give out new tokens")
+    created = _report_steps(run(_target_config(), folder.absolute(), keys, may_replace=replace))
+    return Answer({"made": created}, "Next: `collegium hub doctor`, start the hub, and give out new tokens")
 
 
 @app.answering("upgrade")
-@in_words()
+@translate_errors()
 def upgrade(
     backup_out: Annotated[Path | None, typer.Option(help="A new folder; else one in state_folder.")] = None,
     _config: ConfigOption = None,
@@ -228,13 +241,13 @@ def upgrade(
     """After another version was installed: save the database, migrate it, and make the files anew."""
     from deploy.hub.upgrade import upgrade as run
 
-    made = _told(run(*_hub(), backup_out and backup_out.absolute()))
+    created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute()))
     return Answer(
-        {"made": made}, "Next: `systemctl daemon-reload` where systemd runs the hub, and start it again"
+        {"made": created}, "Next: `systemctl daemon-reload` where systemd runs the hub, and start it again"
     )
 
 
-def _hub() -> tuple[Settings, Path]:
+def _load_hub() -> tuple[Settings, Path]:
     config = settings_file()
     if config is None:
         raise bad_input(
@@ -243,7 +256,7 @@ def _hub() -> tuple[Settings, Path]:
     return settings_or_error(), config
 
 
-def _config_to_make() -> Path:
+def _target_config() -> Path:
     config = settings_file()
     if config is None and os.geteuid() != 0:
         message = f"only root can write {DEFAULT_FILE}: be root, or keep all in one folder with --config DIR/hub.toml"
@@ -251,9 +264,9 @@ def _config_to_make() -> Path:
     return config or DEFAULT_FILE
 
 
-def _told(made: Iterable[str]) -> list[str]:
+def _report_steps(created: Iterable[str]) -> list[str]:
     lines = []
-    for line in made:
+    for line in created:
         say(f"made {line}")
         lines.append(line)
     return lines

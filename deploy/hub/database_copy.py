@@ -12,7 +12,7 @@ from typing import BinaryIO
 from sqlalchemy import MetaData, make_url
 
 from collegium.cli.output import CommandError
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from deploy.hub.folders import sqlite_file
 from orchestrator.cli.users import acting_as, become, user_of
 from orchestrator.database.engine import open_engine
@@ -21,19 +21,19 @@ from orchestrator.settings import Settings
 _TIMEOUT_S = 6 * 3600.0
 
 
-def copy_name(settings: Settings) -> str:
+def dump_file_name(settings: Settings) -> str:
     """What the copy of this kind of database is called."""
     return "database.pgdump" if sqlite_file(settings) is None else "database.sqlite3"
 
 
-def save_database(settings: Settings, copy: Path) -> None:
+def dump_database(settings: Settings, dump: Path) -> None:
     """Write the copy; the hub may run meanwhile. Raises OSError, CommandError."""
     if (file := sqlite_file(settings)) is None:
-        with written_whole(copy, is_private=True) as output:
-            _postgresql(settings, "pg_dump", "--format=custom", stdout=output)
+        with atomic_writer(dump, is_private=True) as output:
+            _run_postgresql_tool(settings, "pg_dump", "--format=custom", stdout=output)
         return
     try:
-        with closing(sqlite3.connect(copy)) as target:
+        with closing(sqlite3.connect(dump)) as target:
             # The hub's user fills the open copy, and could not create a journal in root's folder.
             target.execute("PRAGMA journal_mode = OFF")
             with acting_as(user_of(settings)), closing(sqlite3.connect(file)) as source:
@@ -41,24 +41,24 @@ def save_database(settings: Settings, copy: Path) -> None:
             # One file, which is whole by itself.
             target.execute("PRAGMA journal_mode = DELETE")
     except sqlite3.Error as error:
-        raise CommandError(f"{file} cannot be copied to {copy}: {error}") from error
+        raise CommandError(f"{file} cannot be copied to {dump}: {error}") from error
 
 
-def load_database(settings: Settings, copy: Path) -> None:
+def restore_database(settings: Settings, dump: Path) -> None:
     """Put the copy in place of all that the database holds. Raises OSError, CommandError."""
     file = sqlite_file(settings)
-    with copy.open("rb") as source:
+    with dump.open("rb") as source:
         if file is None:
-            _postgresql(settings, "pg_restore", "--version", stdout=None)
+            _run_postgresql_tool(settings, "pg_restore", "--version", stdout=None)
             _drop_tables(settings)
-            _postgresql(
+            _run_postgresql_tool(
                 settings, "pg_restore", "--single-transaction", "--no-owner", "--no-acl", stdin=source
             )
             return
-        with acting_as(user_of(settings)), written_whole(file, is_private=True) as target:
+        with acting_as(user_of(settings)), atomic_writer(file, is_private=True) as target:
             shutil.copyfileobj(source, target)
-            for ending in ("-wal", "-shm"):
-                file.with_name(file.name + ending).unlink(missing_ok=True)
+            for suffix in ("-wal", "-shm"):
+                file.with_name(file.name + suffix).unlink(missing_ok=True)
 
 
 def _drop_tables(settings: Settings) -> None:
@@ -72,7 +72,7 @@ def _drop_tables(settings: Settings) -> None:
         engine.dispose()
 
 
-def _postgresql(
+def _run_postgresql_tool(
     settings: Settings,
     program: str,
     *options: str,
@@ -84,7 +84,7 @@ def _postgresql(
     url = make_url(settings.database_url)
     # Every user sees a command line; the password goes by the environment.
     address = url._replace(drivername="postgresql", password=None).render_as_string()
-    done = subprocess.run(
+    result = subprocess.run(
         [program, *options, "--no-password", f"--dbname={address}"],
         env=None if url.password is None else os.environ | {"PGPASSWORD": url.password},
         preexec_fn=partial(become, user_of(settings)),
@@ -94,5 +94,5 @@ def _postgresql(
         text=True,
         timeout=_TIMEOUT_S,
     )
-    if done.returncode:
-        raise CommandError(" ".join(done.stderr.split())[:500], code="database")
+    if result.returncode:
+        raise CommandError(" ".join(result.stderr.split())[:500], code="database")

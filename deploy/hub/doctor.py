@@ -18,17 +18,25 @@ from urllib.parse import urlsplit
 import httpx
 
 from collegium.cli.output import CommandError
-from collegium.system.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
+from collegium.system.checks import (
+    Check,
+    check_certificate_validity,
+    check_disk_space,
+    check_sandbox,
+    failed,
+    note,
+    ok,
+)
 from contracts.digests import sha256_digest
 from deploy.hub import certificates, steps
-from deploy.hub.chain import chain_checks, relayer_of
-from deploy.hub.errors import in_words
-from deploy.hub.expiry_checks import disk_ending, tokens_ending
-from deploy.hub.folders import required, sqlite_file, superlink_folder, written_folders
-from deploy.hub.parts import Part, addresses, superlink_environment, write_flower_connection
-from deploy.hub.ports import is_taken
+from deploy.hub.chain import check_chain, read_relayer_address
+from deploy.hub.errors import translate_errors
+from deploy.hub.expiry_checks import check_artifact_space, check_token_expiry
+from deploy.hub.folders import require_setting, sqlite_file, superlink_folder, writable_folders
+from deploy.hub.parts import Component, listen_addresses, superlink_environment, write_flower_connection
+from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import ProxySettings
-from deploy.hub.units import units
+from deploy.hub.units import render_units
 from orchestrator.cli.server import require_no_restore, require_schema
 from orchestrator.cli.users import PROXY, SUPERLINK, acting_as, become, user_of
 from orchestrator.common.clock import SystemClock
@@ -44,7 +52,7 @@ from orchestrator.settings import Settings
 Checks = Iterator[Check]
 
 _TIMEOUT_S = 600.0
-_ANSWER_S = 20.0
+_HTTP_TIMEOUT_S = 20.0
 _AS_COORDINATOR = """
 import sys, tempfile
 from tier_global.flower.bundle import installed_bundle
@@ -55,34 +63,34 @@ print(installed_bundle())
 """
 
 
-def examine(settings: Settings, config: Path) -> Checks:
+def run_checks(settings: Settings, config: Path) -> Checks:
     """Every check; one that cannot be made has failed, and the others go on."""
     subjects: dict[str, Callable[[Settings], Checks]] = {
-        "settings": partial(_settings, config=config),
-        "database": _database,
-        "artifacts": _artifacts,
-        "chain": _chain,
-        "certificates": partial(_certificates, config=config),
-        "proxy": _proxy,
-        "coordinator": _coordinator,
-        "ports": _running,
+        "settings": partial(_check_settings, config=config),
+        "database": _check_database,
+        "artifacts": _check_artifacts,
+        "chain": _check_chain,
+        "certificates": partial(_check_certificates, config=config),
+        "proxy": _check_proxy,
+        "coordinator": _check_coordinator,
+        "ports": _check_running_hub,
     }
     for name, checks in subjects.items():
         try:
-            with in_words():
+            with translate_errors():
                 yield from checks(settings)
         except CommandError as error:
             yield failed(name, str(error))
 
 
-def worker_runs(settings: Settings) -> bool:
+def is_worker_running(settings: Settings) -> bool:
     """Whether a worker holds the lease. Raises RecordsUnavailable."""
     with acting_as(user_of(settings)), closing(open_database(settings)) as records, records.read() as unit:
         lease = unit.get(Lease, ONLY_ROW)
         return lease is not None and lease.expires_unix_s > time.time()
 
 
-def _settings(settings: Settings, config: Path) -> Checks:
+def _check_settings(settings: Settings, config: Path) -> Checks:
     require_no_restore(settings)
     steps.public_host(settings)
     with acting_as(user_of(settings)):
@@ -90,31 +98,38 @@ def _settings(settings: Settings, config: Path) -> Checks:
         settings.app_options()
         settings.proxies()
         settings.webhook_key()
-        relayer_of(settings)
-        found = list(weaknesses(settings))
-        for folder in written_folders(settings):
+        read_relayer_address(settings)
+        problems = list(weaknesses(settings))
+        for folder in writable_folders(settings):
             if not os.access(folder, os.W_OK, effective_ids=True):
-                found.append(f"the hub cannot write to {folder}: run `collegium hub init`, or chown it")
-    keys = [config, settings.certificate_key_file, settings.ca_file and certificates.key_of(settings.ca_file)]
+                problems.append(f"the hub cannot write to {folder}: run `collegium hub init`, or chown it")
+    keys = [
+        config,
+        settings.certificate_key_file,
+        settings.ca_file and certificates.key_path(settings.ca_file),
+    ]
     keys.append(
-        settings.superlink_certificate_file and certificates.key_of(settings.superlink_certificate_file)
+        settings.superlink_certificate_file and certificates.key_path(settings.superlink_certificate_file)
     )
     for file in keys:
         if file is not None and file.exists() and file.stat().st_mode & 0o007:
-            found.append(f"every user can read {file}: run chmod o= on it")
-    yield from (failed("settings", sentence) for sentence in found)
-    if not found:
+            problems.append(f"every user can read {file}: run chmod o= on it")
+    yield from (failed("settings", message) for message in problems)
+    if not problems:
         yield ok("settings", f"{config}; the keys are there, and private")
     if settings.user is None:
         yield note("users", "all parts run as one user; in production, let root run init without --config")
-    if any(not file.exists() or file.read_bytes() != text for file, text in units(settings, config).items()):
+    if any(
+        not file.exists() or file.read_bytes() != text
+        for file, text in render_units(settings, config).items()
+    ):
         yield note("units", "they do not follow from these settings: `collegium hub upgrade` makes them anew")
     if missing_vendor_files():
         remedy = "run `npm ci --prefix orchestrator/dashboard` in the sources, and install again"
         yield failed("dashboard", f"its browser libraries are missing: {remedy}")
 
 
-def _database(settings: Settings) -> Checks:
+def _check_database(settings: Settings) -> Checks:
     with acting_as(user_of(settings)):
         require_schema(settings)
         with closing(open_database(settings)) as records:
@@ -122,18 +137,18 @@ def _database(settings: Settings) -> Checks:
                 unit.merge(Lease("doctor", 0, 0, id=ONLY_ROW + 1))
                 unit.flush()
                 unit.delete(unit.get(Lease, ONLY_ROW + 1))
-                ending = tokens_ending(unit, int(time.time()))
+                warning = check_token_expiry(unit, int(time.time()))
             yield ok("database", f"{'SQLite' if sqlite_file(settings) else 'PostgreSQL'} takes a row")
             tokens, file = TokenService(records, SystemClock()), settings.token_folder / "admin"
             if not file.exists() or tokens.authenticate(file.read_text().strip()) is None:
-                ending = (
+                warning = (
                     f"{file} holds no good token: if you need one, remove it and run `collegium hub init`"
                 )
-    if ending is not None:
-        yield note("tokens", ending)
+    if warning is not None:
+        yield note("tokens", warning)
 
 
-def _artifacts(settings: Settings) -> Checks:
+def _check_artifacts(settings: Settings) -> Checks:
     data, where = secrets.token_bytes(1 << 10), settings.artifact_bucket_url or settings.artifact_folder
     digest, database = sha256_digest(data), sqlite_file(settings)
     with acting_as(user_of(settings)):
@@ -141,61 +156,61 @@ def _artifacts(settings: Settings) -> Checks:
         store.put(digest, [data])
         is_same = store.read(digest, len(data)) == data
         store.remove_untouched(digest, int(time.time()) + 86_400)
-        ending = disk_ending(settings, store, int(time.time()))
+        warning = check_artifact_space(settings, store, int(time.time()))
     if is_same:
         yield ok("artifacts", f"one was written to {where}, and read again")
     else:
         yield failed("artifacts", f"{where} gives other bytes than it got: check the disk")
-    yield note("disk", ending) if ending else disk_check(settings.artifact_folder)
+    yield note("disk", warning) if warning else check_disk_space(settings.artifact_folder)
     if database is not None and database.stat().st_dev != settings.artifact_folder.stat().st_dev:
-        yield disk_check(database.parent)
+        yield check_disk_space(database.parent)
 
 
-def _chain(settings: Settings) -> Checks:
+def _check_chain(settings: Settings) -> Checks:
     with acting_as(user_of(settings)):
-        yield from chain_checks(settings)
+        yield from check_chain(settings)
 
 
-def _certificates(settings: Settings, config: Path) -> Checks:
-    shown = required(settings.certificate_file, "certificate_file")
-    key = required(settings.certificate_key_file, "certificate_key_file")
-    inner = required(settings.superlink_certificate_file, "superlink_certificate_file")
+def _check_certificates(settings: Settings, config: Path) -> Checks:
+    certificate = require_setting(settings.certificate_file, "certificate_file")
+    key = require_setting(settings.certificate_key_file, "certificate_key_file")
+    superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     by_init = "`collegium hub init` makes a new one; then start the hub again"
-    renewal = (
-        by_init if steps.has_own_authority(settings, config) else "replace it, and start the proxy again"
-    )
+    renewal = by_init if steps.has_own_ca(settings, config) else "replace it, and start the proxy again"
     superlink = user_of(settings, SUPERLINK)
-    for name, file, its_key, reader, authority, host, remedy in (
-        ("certificate", shown, key, None, settings.ca_file, steps.public_host(settings), renewal),
+    for name, file, its_key, reader, ca_file, host, remedy in (
+        ("certificate", certificate, key, None, settings.ca_file, steps.public_host(settings), renewal),
         (
             "SuperLink's certificate",
-            inner,
-            certificates.key_of(inner),
+            superlink_certificate,
+            certificates.key_path(superlink_certificate),
             superlink,
-            inner,
+            superlink_certificate,
             "localhost",
             by_init,
         ),
     ):
-        validity = _validity(name, file, remedy)
+        validity = _check_validity(name, file, remedy)
         with acting_as(reader):
             is_valid = validity.state != "failed"
-            fault = certificates.fault_of(file, its_key, authority, host) if is_valid else None
+            fault = certificates.find_tls_problem(file, its_key, ca_file, host) if is_valid else None
         yield failed(name, fault) if fault else validity
     if settings.ca_file is not None:
-        yield _validity("authority", settings.ca_file, "see docs/deploy.md: every node needs the next one")
+        yield _check_validity(
+            "authority", settings.ca_file, "see docs/deploy.md: every node needs the next one"
+        )
 
 
-def _validity(name: str, file: Path, remedy: str) -> Check:
-    first = certificates.certificates_in(file)[0]
-    return validity_check(
+def _check_validity(name: str, file: Path, remedy: str) -> Check:
+    first = certificates.load_certificates(file)[0]
+    return check_certificate_validity(
         name, first.not_valid_before_utc, first.not_valid_after_utc, datetime.now(UTC), remedy
     )
 
 
-def _proxy(settings: Settings) -> Checks:
+def _check_proxy(settings: Settings) -> Checks:
     with tempfile.TemporaryDirectory() as folder:
-        ProxySettings.of(settings).check(Path(folder) / "nginx.conf")
+        ProxySettings.from_settings(settings).check(Path(folder) / "nginx.conf")
     with acting_as(user_of(settings, PROXY)):
         passes = os.access(superlink_folder(settings), os.X_OK, effective_ids=True)
     if passes:
@@ -205,16 +220,21 @@ def _proxy(settings: Settings) -> Checks:
         yield failed("proxy", f"it cannot look into {superlink_folder(settings)} for nodes' keys: {remedy}")
 
 
-def _coordinator(settings: Settings) -> Checks:
-    token = required(settings.coordinator_token_file, "coordinator_token_file")
-    inner = required(settings.superlink_certificate_file, "superlink_certificate_file")
+def _check_coordinator(settings: Settings) -> Checks:
+    token = require_setting(settings.coordinator_token_file, "coordinator_token_file")
+    superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     with acting_as(user_of(settings)), closing(open_database(settings)) as records:
         # What the worker would do first.
         TokenService(records, SystemClock()).keep_coordinator(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
         raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
-    read = (token, settings.deployment_file, inner, certificates.key_of(inner))
-    done = subprocess.run(
+    read = (
+        token,
+        settings.deployment_file,
+        superlink_certificate,
+        certificates.key_path(superlink_certificate),
+    )
+    result = subprocess.run(
         [sys.executable, "-P", "-c", _AS_COORDINATOR, superlink_folder(settings), *read],
         env=superlink_environment(settings),
         preexec_fn=partial(become, user_of(settings, SUPERLINK)),
@@ -222,74 +242,76 @@ def _coordinator(settings: Settings) -> Checks:
         text=True,
         timeout=_TIMEOUT_S,
     )
-    if done.returncode:
-        said = done.stderr.strip().rpartition("\n")[2].partition(": ")[2]
+    if result.returncode:
+        said = result.stderr.strip().rpartition("\n")[2].partition(": ")[2]
         yield failed(
             "coordinator", f"the SuperLink's user cannot run a coordinator ({said}): run `collegium hub init`"
         )
     else:
         yield ok(
-            "coordinator", f"it has a good token, and Flower builds the bundle {done.stdout.split()[-1]}"
+            "coordinator", f"it has a good token, and Flower builds the bundle {result.stdout.split()[-1]}"
         )
-    yield confinement_check()
+    yield check_sandbox()
 
 
-def _running(settings: Settings) -> Checks:
-    listening = addresses(settings)
+def _check_running_hub(settings: Settings) -> Checks:
+    listening = listen_addresses(settings)
     if len({port for _, port in listening.values()}) < len(listening):
         raise CommandError("port, superlink_port and the proxy's port must differ: change them in hub.toml")
-    taken = {part: address[1] for part, address in listening.items() if is_taken(address)}
-    if not taken:
+    in_use = {component: address[1] for component, address in listening.items() if is_port_in_use(address)}
+    if not in_use:
         yield ok("ports", f"{', '.join(str(port) for _, port in listening.values())} are free")
         yield note("hub", "it does not run; when it does, doctor goes the whole way through the proxy")
-    elif len(taken) < len(listening):
-        silent = " and ".join(part for part in listening if part not in taken)
+    elif len(in_use) < len(listening):
+        missing = " and ".join(component for component in listening if component not in in_use)
         yield failed(
             "ports",
-            f"something listens at {', '.join(map(str, taken.values()))}, and no {silent} runs: see the "
+            f"something listens at {', '.join(map(str, in_use.values()))}, and no {missing} runs: see the "
             "hub's log if it was started; else stop that program, or choose other ports in hub.toml",
         )
     else:
-        yield from _through_the_proxy(settings)
-        yield _flower(settings)
-        if not worker_runs(settings):
-            yield failed(Part.WORKER, "none holds the lease: see its log")
+        yield from _check_through_proxy(settings)
+        yield _check_superlink(settings)
+        if not is_worker_running(settings):
+            yield failed(Component.WORKER, "none holds the lease: see its log")
 
 
-def _through_the_proxy(settings: Settings) -> Checks:
+def _check_through_proxy(settings: Settings) -> Checks:
     host, port = settings.proxy_address
     name, trust = steps.public_host(settings), ssl.create_default_context(cafile=settings.ca_file)
     with acting_as(user_of(settings)):
-        token = required(settings.coordinator_token_file, "coordinator_token_file").read_text().strip()
-    with httpx.Client(verify=trust, trust_env=False, timeout=_ANSWER_S) as client:
+        token = require_setting(settings.coordinator_token_file, "coordinator_token_file").read_text().strip()
+    with httpx.Client(verify=trust, trust_env=False, timeout=_HTTP_TIMEOUT_S) as client:
 
-        def ask(method: str, path: str, **headers: str) -> httpx.Response:
+        def request(method: str, path: str, **headers: str) -> httpx.Response:
             url = httpx.URL(scheme="https", host=host, port=port, path=path)
             return client.request(method, url, headers=headers, extensions={"sni_hostname": name})
 
         try:
-            ready = ask("GET", "/readyz")
+            ready = request("GET", "/readyz")
             said = ready.json()
-            shown = ready.extensions["network_stream"].get_extra_info("ssl_object").getpeercert()
+            certificate = ready.extensions["network_stream"].get_extra_info("ssl_object").getpeercert()
             statuses = [
-                ask("GET", "/v1/tasks", Authorization=f"Bearer {token}").status_code,
-                ask("POST", "/v1/fleet/pull-messages").status_code,
-                ask("POST", "/v1/control/list-runs").status_code,
+                request("GET", "/v1/tasks", Authorization=f"Bearer {token}").status_code,
+                request("POST", "/v1/fleet/pull-messages").status_code,
+                request("POST", "/v1/control/list-runs").status_code,
             ]
-            sentences = [*map(partial(failed, "hub"), said["not_ready"])]
-            sentences += map(partial(note, "hub"), said["warnings"])
+            findings = [*map(partial(failed, "hub"), said["not_ready"])]
+            findings += map(partial(note, "hub"), said["warnings"])
         except (httpx.HTTPError, ValueError, LookupError) as error:
             yield failed("hub", f"port {port} does not answer as this hub ({error}): start the hub again")
             return
-        yield from sentences
+        yield from findings
         if statuses == [200, 401, 403]:
             yield ok(
                 "hub", "through the proxy, the coordinator's token is taken, and strangers reach no Flower"
             )
         else:
             yield failed("hub", f"the proxy answers {statuses}, and should 200, 401, 403: start it again")
-        in_file = certificates.certificates_in(required(settings.certificate_file, "certificate_file"))[0]
-        if int(shown["serialNumber"], 16) != in_file.serial_number:
+        in_file = certificates.load_certificates(
+            require_setting(settings.certificate_file, "certificate_file")
+        )[0]
+        if int(certificate["serialNumber"], 16) != in_file.serial_number:
             yield note("certificate", "the proxy still shows the one before: start it again")
         if urlsplit(settings.public_url or "").scheme == "https":
             try:
@@ -300,13 +322,15 @@ def _through_the_proxy(settings: Settings) -> Checks:
                 yield note("address", f"{settings.public_url} is not reached from here ({error}): {remedy}")
 
 
-def _flower(settings: Settings) -> Check:
+def _check_superlink(settings: Settings) -> Check:
     """Ask as the worker does, but from a folder of its own: the hub's user controls the worker's."""
     with tempfile.TemporaryDirectory() as home:
         write_flower_connection(settings.model_copy(update={"flower_home": Path(home)}))
         try:
             nodes = run_flwr(Path(home), _TIMEOUT_S, "supernode", "list", CONNECTION)["nodes"]
         except FlowerError as error:
-            return failed(Part.SUPERLINK, f"{error}; start the hub again")
+            return failed(Component.SUPERLINK, f"{error}; start the hub again")
     online = sum(node["status"] == "online" for node in nodes)
-    return ok(Part.SUPERLINK, f"flwr reaches it; {len(nodes)} nodes are registered, {online} are connected")
+    return ok(
+        Component.SUPERLINK, f"flwr reaches it; {len(nodes)} nodes are registered, {online} are connected"
+    )

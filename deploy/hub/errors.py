@@ -6,9 +6,9 @@ from contextlib import contextmanager
 
 from collegium.chain.key_file import ChainKeyError
 from collegium.cli.output import CommandError, ExitCode, bad_input
-from collegium.system.privileges import UnsafePath
+from collegium.system.privileges import UnsafePathError
 from contracts.errors import ProtocolError
-from deploy.system import SystemRefuses
+from deploy.system import SystemSetupError
 from orchestrator.chain.ports import ChainError, ContractRevertError
 from orchestrator.cli.server import database_in_words
 from orchestrator.common.errors import OrchestratorError
@@ -16,14 +16,14 @@ from orchestrator.settings import SettingsError
 
 
 @contextmanager
-def in_words() -> Iterator[None]:
+def translate_errors() -> Iterator[None]:
     """Turn what goes wrong on a hub's machine into a CommandError."""
     try:
         with database_in_words():
             yield
-    except SystemRefuses as error:
+    except SystemSetupError as error:
         raise CommandError(str(error)) from error
-    except UnsafePath as error:
+    except UnsafePathError as error:
         raise bad_input(str(error), error.code) from error
     except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error
@@ -32,7 +32,7 @@ def in_words() -> Iterator[None]:
     except ChainError as error:
         raise CommandError(f"the chain: {error}; check rpc_url in hub.toml", code="chain_error") from error
     except OSError as error:
-        said = f"{error.filename}: {error.strerror}" if error.filename else str(error)
-        raise CommandError(said, code="bad_file") from error
+        message = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+        raise CommandError(message, code="bad_file") from error
     except (OrchestratorError, ValueError, subprocess.TimeoutExpired) as error:
         raise CommandError(str(error)) from error

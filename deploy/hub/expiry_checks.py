@@ -17,14 +17,14 @@ from orchestrator.database import UnitOfWork
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.settings import Settings
 
-WARNING_S = 30 * DAY_S
+WARNING_WINDOW_S = 30 * DAY_S
 ROUND_GAS = 5_500_000
 """Of a round of eight networks with money, rounded up (``contracts/evm/gas.json``)."""
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
 
-def certificates_ending(settings: Settings, now_unix_s: int) -> str | None:
+def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
     """Of the certificate that the proxy shows, not the file's: nginx reads that only at its start."""
     files = {"the authority's": settings.ca_file, "the SuperLink's": settings.superlink_certificate_file}
     texts = {name: file.read_text() for name, file in files.items() if file is not None and file.exists()}
@@ -33,32 +33,34 @@ def certificates_ending(settings: Settings, now_unix_s: int) -> str | None:
             texts["the hub's"] = ssl.get_server_certificate(settings.proxy_address, timeout=_TIMEOUT_S)
     for name, text in texts.items():
         end = max(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(text.encode()))
-        if end.timestamp() < now_unix_s + WARNING_S:
+        if end.timestamp() < now_unix_s + WARNING_WINDOW_S:
             return f"{name} certificate ends on {end:%Y-%m-%d}: `collegium hub doctor` says how to renew it"
     return None
 
 
-def tokens_ending(unit: UnitOfWork, now_unix_s: int) -> str | None:
+def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
     """Of tokens that were made to last; coordinators' are renewed."""
     query = select(TokenRecord.id).where(
         TokenRecord.role != "coordinator",
-        TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_S,
-        TokenRecord.expires_unix_s.between(now_unix_s, now_unix_s + WARNING_S),
+        TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_WINDOW_S,
+        TokenRecord.expires_unix_s.between(now_unix_s, now_unix_s + WARNING_WINDOW_S),
     )
     numbers = ", ".join(map(str, unit.scalars(query.order_by(TokenRecord.id).limit(10))))
     return f"these tokens end within 30 days: {numbers}; run `collegium tokens rotate`" if numbers else None
 
 
-def disk_ending(settings: Settings, store: ArtifactStore, now_unix_s: int) -> str | None:
+def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: int) -> str | None:
     """Whether there is room for as much as came in the last 30 days, and for one largest artifact."""
     stored_bytes = new_bytes = 0
     if settings.artifact_bucket_url is None:
         stored_bytes = store.usage().size_bytes
-        new_bytes = stored_bytes - sum(map(store.size_bytes, store.untouched_since(now_unix_s - WARNING_S)))
-    room_bytes = shutil.disk_usage(settings.artifact_folder).free - settings.artifact_reserve_bytes
+        new_bytes = stored_bytes - sum(
+            map(store.size_bytes, store.untouched_since(now_unix_s - WARNING_WINDOW_S))
+        )
+    free_bytes = shutil.disk_usage(settings.artifact_folder).free - settings.artifact_reserve_bytes
     if settings.artifact_quota_bytes:
-        room_bytes = min(room_bytes, settings.artifact_quota_bytes - stored_bytes)
-    if room_bytes >= new_bytes + settings.artifact_limit_bytes:
+        free_bytes = min(free_bytes, settings.artifact_quota_bytes - stored_bytes)
+    if free_bytes >= new_bytes + settings.artifact_limit_bytes:
         return None
     return "the room for artifacts may end within 30 days: enlarge the hub's disk, or artifact_quota_bytes"
 
@@ -69,13 +71,13 @@ def gas_price_wei(chain: Rpc) -> int:
     return (prices.base_fee_wei or 0) + prices.tip_wei
 
 
-def rounds_of_gas(chain: Rpc, account: str) -> int:
+def count_affordable_rounds(chain: Rpc, account: str) -> int:
     """How many rounds an account can pay for at today's price. Raises ChainError."""
     balance_wei, price_wei = chain.request_int("eth_getBalance", account, "latest"), gas_price_wei(chain)
     return balance_wei // (ROUND_GAS * price_wei) if price_wei else 1 << 32
 
 
-def gas_ending(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:
+def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:
     """Whether gas for so many rounds is enough for all that are planned, and for 30 at least."""
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
     if rounds >= max(_MIN_ROUNDS, planned):

@@ -7,17 +7,17 @@ from typing import TypeVar
 from sqlalchemy import make_url
 
 from collegium.cli.output import bad_input
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from collegium.system.privileges import open_folder, require_root_only, resolve_folder
 from orchestrator.cli.users import SUPERLINK, User, acting_as, user_of
 from orchestrator.settings import Settings
 
-PUBLIC, PRIVATE = 0o644, 0o600
+PUBLIC_MODE, PRIVATE_MODE = 0o644, 0o600
 
 Value = TypeVar("Value")
 
 
-def required(value: Value | None, name: str) -> Value:
+def require_setting(value: Value | None, name: str) -> Value:
     """A setting that a whole hub cannot do without. Raises CommandError."""
     if value is None:
         raise bad_input(
@@ -47,7 +47,7 @@ def sqlite_file(settings: Settings) -> Path | None:
     return Path(url.database) if url.get_backend_name() == "sqlite" and url.database else None
 
 
-def written_folders(settings: Settings) -> list[Path]:
+def writable_folders(settings: Settings) -> list[Path]:
     """Those that API and worker write to."""
     files = (sqlite_file(settings), settings.coordinator_token_file)
     folders = (settings.artifact_folder, settings.flower_home, *(file and file.parent for file in files))
@@ -64,14 +64,14 @@ def make_folders(settings: Settings) -> None:
     if superlink is None:
         # The proxy's container mounts it, maybe before the SuperLink has made it.
         make_folder(registered_nodes_folder(settings), 0o711)
-    coordinator = required(settings.coordinator_token_file, "coordinator_token_file").parent
+    coordinator = require_setting(settings.coordinator_token_file, "coordinator_token_file").parent
     if hub is not None and superlink is not None:
         # What the worker writes there gets the SuperLink's group.
         make_folder(coordinator, 0o2750, User(hub.name, hub.uid, superlink.gid))
     keys = (
         file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
     )
-    for folder in (*written_folders(settings), settings.token_folder, *keys):
+    for folder in (*writable_folders(settings), settings.token_folder, *keys):
         if hub is None or folder != coordinator:
             make_folder(folder, 0o700, hub)
 
@@ -80,10 +80,10 @@ def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
     """Make a folder, or take an empty one; one with something in it is left as it is.
 
     Raises:
-        UnsafePath: Root would work where another user than ``owner`` has control.
+        UnsafePathError: Root would work where another user than ``owner`` has control.
         OSError: It cannot be made.
     """
-    with acting_as(_if_theirs(folder.parent, owner)):
+    with acting_as(_user_if_owner(folder.parent, owner)):
         resolve_folder(folder)
         if not folder.parent.exists():
             make_folder(folder.parent, 0o755)
@@ -97,24 +97,24 @@ def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
                 os.fchmod(descriptor, mode)
 
 
-def put(file: Path, data: bytes, mode: int, owner: User | None = None) -> None:
+def install_file(file: Path, data: bytes, mode: int, owner: User | None = None) -> None:
     """Write a file in one step, with its rights.
 
     Raises:
-        UnsafePath: Root would write where another user than ``owner`` has control.
+        UnsafePathError: Root would write where another user than ``owner`` has control.
         OSError: It cannot be written.
     """
     if not file.parent.exists():
         make_folder(file.parent, 0o755)
-    with acting_as(_if_theirs(file.parent, owner)):
+    with acting_as(_user_if_owner(file.parent, owner)):
         require_root_only(file)
-        with written_whole(file, is_private=True) as new:
+        with atomic_writer(file, is_private=True) as new:
             if owner is not None:
                 os.fchown(new.fileno(), owner.uid, owner.gid)
             os.fchmod(new.fileno(), mode)
             new.write(data)
 
 
-def _if_theirs(folder: Path, user: User | None) -> User | None:
+def _user_if_owner(folder: Path, user: User | None) -> User | None:
     """Return the user if the folder is theirs: root then works in it with their privileges."""
     return user if user is not None and folder.exists() and folder.stat().st_uid == user.uid else None

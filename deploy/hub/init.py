@@ -13,93 +13,99 @@ from collegium.system.settings_file import read_values, require_known
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
-from deploy.hub.chain import Founding
-from deploy.hub.folders import PRIVATE, make_folder, put, required
-from deploy.hub.settings_file import CERTIFICATE, first_settings, settings_text
-from deploy.system import alone_in
+from deploy.hub.chain import DeploymentPlan
+from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
+from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_settings_file
+from deploy.system import lock_setup_folder
 from orchestrator.cli.inputs import address_in
 from orchestrator.cli.server import require_no_restore, trusting
 from orchestrator.hardening import weaknesses
 from orchestrator.settings import Settings, settings_of
 
-_QUESTIONS = {
+_PROMPTS = {
     "public_url": "The address at which others reach this hub, such as https://hub.example.org",
     "rpc_url": "The address of the chain's JSON-RPC",
 }
 
 
 def initialise(
-    config: Path, chosen: dict[str, object], founding: Founding | None, existing: Deployment | None
-) -> steps.Made:
+    config: Path, overrides: dict[str, object], plan: DeploymentPlan | None, existing: Deployment | None
+) -> steps.Progress:
     """Make all that is missing. What was chosen is judged before anything is written.
 
     Raises:
         CommandError: something cannot be done; what was made stays, and the next run goes on from there.
     """
-    for name in chosen:
+    for name in overrides:
         require_known(name, Settings.model_fields, "--set")
     if config.exists():
         values = read_values(config, Settings.model_fields)
-        _require_the_same(settings_of(values, config), settings_of(values | chosen, config), config)
+        _require_unchanged(settings_of(values, config), settings_of(values | overrides, config), config)
     else:
-        chosen = chosen | {name: _ask(name) for name in _QUESTIONS if name not in chosen}
-        values = first_settings(config, chosen)
+        overrides = overrides | {name: _prompt_setting(name) for name in _PROMPTS if name not in overrides}
+        values = initial_settings(config, overrides)
     settings = trusting(settings_of(values, config))
     _require_usable(settings, config, is_new=not config.exists())
     if settings.deployment_file.exists():
         if existing is not None and existing != settings.deployment():
             raise bad_input(f"this hub has other contracts already: {settings.deployment_file}", "other_hub")
-    elif existing is None and founding is None and not steps.founding_file(config).exists():
-        founding = _ask_for_council()
-    with alone(config):
-        text = settings_text(_typed(values, settings)).encode()
+    elif existing is None and plan is None and not steps.deployment_plan_file(config).exists():
+        plan = _prompt_council()
+    with lock_hub(config):
+        text = render_settings_file(_convert_numbers(values, settings)).encode()
         yield from steps.write_settings(config, text, settings)
-        if founding is not None and not settings.deployment_file.exists():
-            put(steps.founding_file(config), founding.model_dump_json(indent=2).encode(), PRIVATE)
+        if plan is not None and not settings.deployment_file.exists():
+            install_file(
+                steps.deployment_plan_file(config), plan.model_dump_json(indent=2).encode(), PRIVATE_MODE
+            )
         # One that is lost must not be replaced without a word: the council has named its address.
-        is_founded = settings.deployment_file.exists()
-        if is_founded and not settings.relayer_key().exists() and steps.revision_in(settings) is not None:
+        is_deployed = settings.deployment_file.exists()
+        if (
+            is_deployed
+            and not settings.relayer_key().exists()
+            and steps.read_schema_revision(settings) is not None
+        ):
             raise bad_input(
                 f"the relayer's key {settings.relayer_key()} is missing: take it from the keys' backup, "
                 "or make another with `collegium council key` and have the council order name_helper",
                 "no_relayer",
             )
         yield from chain(
-            steps.make_keys(settings),
-            steps.make_certificates(settings, config),
-            steps.make_files(settings, config),
-            steps.make_schema(settings),
-            steps.make_tokens(settings),
-            steps.make_contracts(settings, config, existing),
+            steps.ensure_keys(settings),
+            steps.ensure_certificates(settings, config),
+            steps.ensure_service_files(settings, config),
+            steps.ensure_schema(settings),
+            steps.ensure_tokens(settings),
+            steps.ensure_contracts(settings, config, existing),
         )
 
 
-def checked_founding(founding: Founding) -> Founding:
+def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
     """It, with its addresses in their usual spelling. Raises CommandError."""
-    members = tuple(map(address_in, founding.members))
-    if not founding.threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
+    members = tuple(map(address_in, plan.members))
+    if not plan.threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
         raise bad_input(f"name --threshold members or more, each once, at most {MAX_MEMBERS}", "bad_council")
-    payers = [each for each in (founding.token, founding.test_token_holder) if each]
-    if len(payers) > 1 or (founding.collateral and not payers):
+    payers = [each for each in (plan.token, plan.test_token_holder) if each]
+    if len(payers) > 1 or (plan.collateral and not payers):
         raise bad_input("money needs either --token or --test-token-holder", "bad_money")
-    others = founding.model_dump(
+    others = plan.model_dump(
         include={"helper", "token", "test_token_holder", "randomness"}, exclude_none=True
     )
-    return founding.model_copy(update={"members": members} | {key: address_in(others[key]) for key in others})
+    return plan.model_copy(update={"members": members} | {key: address_in(others[key]) for key in others})
 
 
 @contextmanager
-def alone(config: Path) -> Iterator[None]:
-    """Keep a second command from changing the same hub meanwhile. Raises SystemRefuses."""
+def lock_hub(config: Path) -> Iterator[None]:
+    """Keep a second command from changing the same hub meanwhile. Raises SystemSetupError."""
     if not config.parent.exists():
         make_folder(config.parent, 0o755)
-    with alone_in(config.parent):
+    with lock_setup_folder(config.parent):
         yield
 
 
-def _require_the_same(has: Settings, wanted: Settings, config: Path) -> None:
+def _require_unchanged(current: Settings, wanted: Settings, config: Path) -> None:
     for name, value in wanted:
-        if value != getattr(has, name):
+        if value != getattr(current, name):
             raise bad_input(
                 f"{config} has another {name}, and init changes none: edit that file", "other_hub"
             )
@@ -112,22 +118,22 @@ def _require_usable(settings: Settings, config: Path, *, is_new: bool) -> None:
         raise bad_input("rpc_url must begin with https:// or http://", "bad_settings")
     if not settings.database_url.startswith(("sqlite:///", "postgresql")):
         raise bad_input("database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings")
-    if is_new and (found := weaknesses(settings.model_copy(update={"webhook_key_file": None}))):
-        raise bad_input("; ".join(found), "weak_settings")
-    if is_new and not steps.has_own_authority(settings, config):
-        if settings.certificate_file == config.parent / CERTIFICATE:
+    if is_new and (problems := weaknesses(settings.model_copy(update={"webhook_key_file": None}))):
+        raise bad_input("; ".join(problems), "weak_settings")
+    if is_new and not steps.has_own_ca(settings, config):
+        if settings.certificate_file == config.parent / CERTIFICATE_FILE:
             raise bad_input(
                 "--ca-file and COLLEGIUM_CA_FILE name the authority of --certificate-file: give that too, or "
                 "neither, and add other authorities to the system's (update-ca-certificates)",
                 "bad_usage",
             )
-        certificate = required(settings.certificate_file, "certificate_file")
-        key = required(settings.certificate_key_file, "certificate_key_file")
-        if fault := certificates.fault_of(certificate, key, settings.ca_file, host):
+        certificate = require_setting(settings.certificate_file, "certificate_file")
+        key = require_setting(settings.certificate_key_file, "certificate_key_file")
+        if fault := certificates.find_tls_problem(certificate, key, settings.ca_file, host):
             raise bad_input(fault, "bad_certificate")
 
 
-def _typed(values: Mapping[str, object], settings: Settings) -> dict[str, object]:
+def _convert_numbers(values: Mapping[str, object], settings: Settings) -> dict[str, object]:
     """The command line has only text, and numbers are written as numbers."""
     numbers = {name: value for name, value in settings if isinstance(value, int | float)}
     return {
@@ -135,13 +141,13 @@ def _typed(values: Mapping[str, object], settings: Settings) -> dict[str, object
     }
 
 
-def _ask(name: str) -> str:
+def _prompt_setting(name: str) -> str:
     if not sys.stdin.isatty():
         raise bad_input(f"a new hub needs --{name.replace('_', '-')}", "bad_usage")
-    return str(typer.prompt(_QUESTIONS[name], err=True)).strip()
+    return str(typer.prompt(_PROMPTS[name], err=True)).strip()
 
 
-def _ask_for_council() -> Founding:
+def _prompt_council() -> DeploymentPlan:
     if not sys.stdin.isatty():
         message = "name the council with --member and --threshold, or contracts that exist with --deployment"
         raise bad_input(message, "bad_council")
@@ -149,4 +155,4 @@ def _ask_for_council() -> Founding:
         "The addresses of the council's members, with blanks between them", err=True
     ).split()
     threshold = typer.prompt("How many of them must sign an order", default=len(members) // 2 + 1, err=True)
-    return checked_founding(Founding(members=members, threshold=max(1, threshold)))
+    return validate_plan(DeploymentPlan(members=members, threshold=max(1, threshold)))

@@ -12,7 +12,7 @@ from sqlalchemy import delete, select
 
 from collegium.chain.client import Rpc
 from deploy.hub import expiry_checks
-from deploy.hub.superlink_nodes import SuperLinkNodes, superlink_nodes
+from deploy.hub.superlink_nodes import SuperLinkNodes, fetch_superlink_nodes
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.service import AuditedRecords
 from orchestrator.chain.ports import ChainError
@@ -28,7 +28,7 @@ from orchestrator.rounds.flower.command import register_node, unregister_node
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
 
-_EVERY_S = {
+_INTERVALS_S = {
     "coordinator": 2,
     "nodes": 2,
     "approvals": 2,
@@ -37,14 +37,14 @@ _EVERY_S = {
     "certificates": 60,
     "disk": 3600,
 }
-_REGISTER_AGAIN_S = 60
-_HOLDS_ROUNDS = "no round is requested"
+_REGISTRATION_RETRY_S = 60
+_ROUNDS_PAUSED = "no round is requested"
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass
-class Upkeep:
+class Maintenance:
     """Renews the coordinator's token, and keeps Flower's keys and the notices; for the lease's holder."""
 
     settings: Settings
@@ -56,91 +56,93 @@ class Upkeep:
     _nodes: SuperLinkNodes | None = None
     """None while no coordinator can run."""
     _has_gas: bool = False
-    _again_s: dict[str, float] = field(default_factory=dict)
+    _next_due_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "upkeep"))
-    _busy: Future[None] | None = None
+    _current_run: Future[None] | None = None
 
     def run_once(self) -> None:
         """Begin a look unless one is under way; raises what the last one raised."""
-        last = self._busy
+        last = self._current_run
         if last is None or last.done():
-            self._busy = self._thread.submit(self.look)
+            self._current_run = self._thread.submit(self.run_due_checks)
             if last is not None:
                 last.result()
 
     def may_request(self, task: TaskState) -> bool:
         """Whether a round of the task could be played now."""
-        return self._has_gas and self._nodes is not None and self._online(task) >= task.terms.min_seats
+        return self._has_gas and self._nodes is not None and self._count_online(task) >= task.terms.min_seats
 
-    def look(self) -> None:
+    def run_due_checks(self) -> None:
         """Look at each subject whose turn it is. Raises RecordsUnavailable, LeaseLost."""
-        for subject, every_s in _EVERY_S.items():
-            if self._is_due(subject, every_s):
+        for subject, interval_s in _INTERVALS_S.items():
+            if self._is_due(subject, interval_s):
                 try:
-                    sentence = self._sentence(subject, self.clock.now_unix_s())
+                    message = self._check(subject, self.clock.now_unix_s())
                 except (OSError, ValueError, ChainError, OrchestratorError) as error:
-                    self._note(subject, f"{subject} cannot be checked: run `collegium hub doctor`", error)
-                    self._again_s[subject] = time.monotonic() + min(every_s, 10)
+                    self._set_alert(
+                        subject, f"{subject} cannot be checked: run `collegium hub doctor`", error
+                    )
+                    self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
-                    self._note(subject, sentence)
+                    self._set_alert(subject, message)
 
-    def _is_due(self, what: str, every_s: float) -> bool:
-        if is_due := time.monotonic() >= self._again_s.get(what, 0):
-            self._again_s[what] = time.monotonic() + every_s
+    def _is_due(self, what: str, interval_s: float) -> bool:
+        if is_due := time.monotonic() >= self._next_due_s.get(what, 0):
+            self._next_due_s[what] = time.monotonic() + interval_s
         return is_due
 
-    def _sentence(self, subject: str, now_unix_s: int) -> str | None:
+    def _check(self, subject: str, now_unix_s: int) -> str | None:
         with self.records.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
             if subject == "tokens":
-                return expiry_checks.tokens_ending(unit, now_unix_s)
+                return expiry_checks.check_token_expiry(unit, now_unix_s)
         match subject:
             case "coordinator":
-                return self._coordinator()
+                return self._check_coordinator()
             case "nodes":
                 if self._nodes is None or self.settings.flower_home is None:
                     return None
-                self._keep_keys(self.settings.flower_home, self._nodes)
-                return self._nodes_missing(task for task in tasks if _is_approved(task))
+                self._sync_flower_keys(self.settings.flower_home, self._nodes)
+                return self._check_connected_nodes(task for task in tasks if _is_approved(task))
             case "approvals":
-                return self._nodes_missing(task for task in tasks if not _is_approved(task))
+                return self._check_connected_nodes(task for task in tasks if not _is_approved(task))
             case "gas":
-                rounds = expiry_checks.rounds_of_gas(self.chain, self.relayer)
+                rounds = expiry_checks.count_affordable_rounds(self.chain, self.relayer)
                 self._has_gas = rounds > 0
-                return expiry_checks.gas_ending(rounds, self.relayer, tasks)
+                return expiry_checks.check_gas_balance(rounds, self.relayer, tasks)
             case "certificates":
-                return expiry_checks.certificates_ending(self.settings, now_unix_s)
-        return expiry_checks.disk_ending(self.settings, self.store, now_unix_s)
+                return expiry_checks.check_certificate_expiry(self.settings, now_unix_s)
+        return expiry_checks.check_artifact_space(self.settings, self.store, now_unix_s)
 
-    def _coordinator(self) -> str | None:
+    def _check_coordinator(self) -> str | None:
         home, token_file, nodes = self.settings.flower_home, self.settings.coordinator_token_file, None
         try:
             if token_file is not None:
                 TokenService(AuditedRecords(self.records, self.clock), self.clock).keep_coordinator(
                     token_file
                 )
-            nodes = None if home is None else superlink_nodes(home)
+            nodes = None if home is None else fetch_superlink_nodes(home)
         except OSError:
-            return f"{_HOLDS_ROUNDS}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
+            return f"{_ROUNDS_PAUSED}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
         finally:
             self._nodes = nodes
         return (
-            None if nodes else f"{_HOLDS_ROUNDS}: the SuperLink does not answer; run `collegium hub doctor`"
+            None if nodes else f"{_ROUNDS_PAUSED}: the SuperLink does not answer; run `collegium hub doctor`"
         )
 
-    def _nodes_missing(self, tasks: Iterable[TaskState]) -> str | None:
+    def _check_connected_nodes(self, tasks: Iterable[TaskState]) -> str | None:
         if self._nodes is None:
             return None
         waiting = (task for task in tasks if task.may_open_rounds and not task.has_open_round)
         short = [
-            f"{_HOLDS_ROUNDS} for task {task.task}: it needs {task.terms.min_seats} nodes, "
-            f"{len(task.approved)} have approved it, and {self._online(task)} of these are connected"
+            f"{_ROUNDS_PAUSED} for task {task.task}: it needs {task.terms.min_seats} nodes, "
+            f"{len(task.approved)} have approved it, and {self._count_online(task)} of these are connected"
             for task in waiting
-            if self._online(task) < task.terms.min_seats
+            if self._count_online(task) < task.terms.min_seats
         ]
         return "; ".join(short) or None
 
-    def _keep_keys(self, home: Path, known: SuperLinkNodes) -> None:
+    def _sync_flower_keys(self, home: Path, known: SuperLinkNodes) -> None:
         """Register admitted nodes' keys; remove those of dismissed ones, also during a round."""
         with self.records.read() as unit:
             admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
@@ -152,36 +154,36 @@ class Upkeep:
             }
         for key, node in wanted.items():
             if key and key not in known.keys:
-                self._tell_flower(
+                self._run_flower_command(
                     f"the Flower key of {node}", "registered", partial(register_node, home, node, key)
                 )
         for each in known.keys.values():
             if admitted.get(each.node) is False:
-                self._tell_flower(
+                self._run_flower_command(
                     f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
                 )
 
-    def _tell_flower(self, what: str, done: str, command: Callable[[], object]) -> None:
+    def _run_flower_command(self, what: str, done: str, command: Callable[[], object]) -> None:
         # Flower's command takes seconds, and may refuse a network's key for ever.
-        if self._is_due(f"{what} {done}", _REGISTER_AGAIN_S):
+        if self._is_due(f"{what} {done}", _REGISTRATION_RETRY_S):
             try:
                 command()
                 logger.info("%s is %s", what, done)
             except FlowerError as error:
                 logger.warning("%s is not %s: %s", what, done, error)
 
-    def _online(self, task: TaskState) -> int:
+    def _count_online(self, task: TaskState) -> int:
         nodes = self._nodes
         return sum(nodes is not None and nodes.is_online(node) for node in task.approved)
 
-    def _note(self, subject: str, sentence: str | None, cause: Exception | None = None) -> None:
+    def _set_alert(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
         with self.records.read() as unit:
-            if notices(unit).get(subject) == sentence:
+            if notices(unit).get(subject) == message:
                 return
-        logger.warning("%s%s", sentence or f"{subject}: all is well again", f" ({cause})" if cause else "")
+        logger.warning("%s%s", message or f"{subject}: all is well again", f" ({cause})" if cause else "")
         with self.records.write() as unit:
             unit.execute(delete(Notice).filter_by(subject=subject))
-            unit.add_all([Notice(subject, sentence)] if sentence else [])
+            unit.add_all([Notice(subject, message)] if message else [])
 
 
 def _is_approved(task: TaskState) -> bool:

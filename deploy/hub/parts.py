@@ -11,21 +11,21 @@ from pathlib import Path
 from typing import NoReturn
 
 from collegium.http.proxies import build_no_proxy_env
-from collegium.system.sandbox import UNCONFINED_VARIABLE
-from deploy.hub.certificates import key_of
-from deploy.hub.folders import PRIVATE, put, required, superlink_folder
+from collegium.system.sandbox import NO_SANDBOX_VARIABLE
+from deploy.hub.certificates import key_path
+from deploy.hub.folders import PRIVATE_MODE, install_file, require_setting, superlink_folder
 from deploy.hub.proxy import ProxySettings
 from orchestrator.cli import users
 from orchestrator.cli.server import require_no_restore
 from orchestrator.rounds.flower.command import CONNECTION
 from orchestrator.settings import Settings
 
-COLLEGIUM = Path(sys.executable).with_name("collegium")
-_PASSED_ON = (UNCONFINED_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
+COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
+_INHERITED_VARIABLES = (NO_SANDBOX_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
 """Of our variables, to the parts that strangers talk to. Others may hold the database's password."""
 
 
-class Part(StrEnum):
+class Component(StrEnum):
     """A process of the hub."""
 
     API = "api"
@@ -34,65 +34,67 @@ class Part(StrEnum):
     PROXY = "proxy"
 
     @property
-    def user_ending(self) -> str:
+    def user_suffix(self) -> str:
         """What the name of its user ends in."""
-        return {Part.SUPERLINK: users.SUPERLINK, Part.PROXY: users.PROXY}.get(self, users.HUB)
+        return {Component.SUPERLINK: users.SUPERLINK, Component.PROXY: users.PROXY}.get(self, users.HUB)
 
 
-def addresses(settings: Settings) -> dict[Part, tuple[str, int]]:
+def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
     """Where the parts listen."""
     return {
-        Part.API: (settings.host, settings.port),
-        Part.SUPERLINK: ("127.0.0.1", settings.superlink_port),
-        Part.PROXY: (settings.proxy_host, settings.proxy_address[1]),
+        Component.API: (settings.host, settings.port),
+        Component.SUPERLINK: ("127.0.0.1", settings.superlink_port),
+        Component.PROXY: (settings.proxy_host, settings.proxy_address[1]),
     }
 
 
-def become_part(part: Part, settings: Settings) -> NoReturn:
+def exec_component(component: Component, settings: Settings) -> NoReturn:
     """Replace this process by a part, as that part's user. Raises OSError, CommandError."""
     require_no_restore(settings)
-    user = users.user_of(settings, part.user_ending)
-    if part is Part.PROXY:
+    user = users.user_of(settings, component.user_suffix)
+    if component is Component.PROXY:
         # nginx itself gives root up, when it has its port and the certificate's key.
-        proxy = ProxySettings.of(settings)
+        proxy = ProxySettings.from_settings(settings)
         proxy.write()
         command = proxy.command()
-        os.execve(command[0], command, _without_settings())
+        os.execve(command[0], command, _environment_without_settings())
     users.become(user)
-    if part is Part.SUPERLINK:
+    if component is Component.SUPERLINK:
         os.execve(sys.executable, _superlink_command(settings), superlink_environment(settings))
-    if part is Part.WORKER:
+    if component is Component.WORKER:
         write_flower_connection(settings)
-    os.execv(COLLEGIUM, [str(COLLEGIUM), "serve" if part is Part.API else "worker"])
+    os.execv(
+        COLLEGIUM_EXECUTABLE, [str(COLLEGIUM_EXECUTABLE), "serve" if component is Component.API else "worker"]
+    )
 
 
 def flower_connection_file(settings: Settings) -> Path:
     """What tells the worker's ``flwr`` where the SuperLink is. Raises CommandError."""
-    return required(settings.flower_home, "flower_home") / "config.toml"
+    return require_setting(settings.flower_home, "flower_home") / "config.toml"
 
 
 def write_flower_connection(settings: Settings) -> None:
     """Write that file. Raises OSError, CommandError."""
-    certificate = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     text = (
         "# Made from hub.toml at each start of the worker.\n"
         f'[superlink]\ndefault = "{CONNECTION}"\n\n[superlink.{CONNECTION}]\n'
         f'address = "127.0.0.1:{settings.superlink_port}"\n'
         f"root-certificates = {json.dumps(str(certificate), ensure_ascii=False)}\n"
     )
-    put(flower_connection_file(settings), text.encode(), PRIVATE)
+    install_file(flower_connection_file(settings), text.encode(), PRIVATE_MODE)
 
 
 def superlink_environment(settings: Settings) -> dict[str, str]:
     """All that SuperLink and coordinators learn of the settings. Raises CommandError."""
-    return _without_settings() | {
+    return _environment_without_settings() | {
         "FLWR_HOME": str(superlink_folder(settings)),
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",
         **build_no_proxy_env(settings.host),
         "COLLEGIUM_URL": settings.local_url,
         "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(
-            required(settings.coordinator_token_file, "coordinator_token_file")
+            require_setting(settings.coordinator_token_file, "coordinator_token_file")
         ),
         "COLLEGIUM_DEPLOYMENT_FILE": str(settings.deployment_file),
         "COLLEGIUM_REGISTERED_NODES_ONLY": "1",
@@ -100,18 +102,18 @@ def superlink_environment(settings: Settings) -> dict[str, str]:
 
 
 def _superlink_command(settings: Settings) -> list[str]:
-    certificate = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     return [
         *(sys.executable, "-P", "-m", "tier_global.superlink", "--port", str(settings.superlink_port)),
         *("--enable-supernode-auth", "--disable-runtime-dependency-installation"),
-        *("--ssl-certfile", str(certificate), "--ssl-keyfile", str(key_of(certificate))),
+        *("--ssl-certfile", str(certificate), "--ssl-keyfile", str(key_path(certificate))),
         *("--ssl-ca-certfile", str(certificate)),
     ]
 
 
-def _without_settings() -> dict[str, str]:
+def _environment_without_settings() -> dict[str, str]:
     return {
         name: value
         for name, value in os.environ.items()
-        if name in _PASSED_ON or not name.startswith(("COLLEGIUM_", "PG"))
+        if name in _INHERITED_VARIABLES or not name.startswith(("COLLEGIUM_", "PG"))
     }

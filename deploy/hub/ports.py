@@ -4,7 +4,7 @@ import errno
 import socket
 
 
-def is_taken(address: tuple[str, int]) -> bool:
+def is_port_in_use(address: tuple[str, int]) -> bool:
     """Whether something listens there. Raises OSError where this process could not listen anyway."""
     try:
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
@@ -12,6 +12,6 @@ def is_taken(address: tuple[str, int]) -> bool:
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             return True
-        said = f"{error.strerror}; change it in hub.toml, or be root for a port below 1024"
-        raise OSError(error.errno, said, f"port {address[1]} of {address[0]}") from error
+        message = f"{error.strerror}; change it in hub.toml, or be root for a port below 1024"
+        raise OSError(error.errno, message, f"port {address[1]} of {address[0]}") from error
     return False

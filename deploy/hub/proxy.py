@@ -9,7 +9,13 @@ from string import Template
 
 from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import require_root_only
-from deploy.hub.folders import PUBLIC, proxy_folder, put, registered_nodes_folder, required
+from deploy.hub.folders import (
+    PUBLIC_MODE,
+    install_file,
+    proxy_folder,
+    registered_nodes_folder,
+    require_setting,
+)
 from orchestrator.cli.users import PROXY, user_of
 from orchestrator.settings import Settings
 
@@ -43,17 +49,17 @@ class ProxySettings:
     """Whom nginx answers as, where root starts it."""
 
     @classmethod
-    def of(cls, settings: Settings) -> "ProxySettings":
+    def from_settings(cls, settings: Settings) -> "ProxySettings":
         """Those of a hub. Raises CommandError."""
         host, port, user = settings.proxy_host, settings.proxy_address[1], user_of(settings, PROXY)
         listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return cls(
             proxy_folder=proxy_folder(settings),
             proxy_listen=f"{listen} ipv6only=off" if host == "::" else listen,
-            proxy_certificate=required(settings.certificate_file, "certificate_file"),
-            proxy_key=required(settings.certificate_key_file, "certificate_key_file"),
+            proxy_certificate=require_setting(settings.certificate_file, "certificate_file"),
+            proxy_key=require_setting(settings.certificate_key_file, "certificate_key_file"),
             superlink=f"127.0.0.1:{settings.superlink_port}",
-            superlink_certificates=required(
+            superlink_certificates=require_setting(
                 settings.superlink_certificate_file, "superlink_certificate_file"
             ),
             superlink_nodes=registered_nodes_folder(settings),
@@ -75,22 +81,24 @@ class ProxySettings:
                     f'nginx takes no $, " or \\ in {value}: choose another folder', "bad_settings"
                 )
         # nginx has variables of its own, which stay.
-        put(file or self.file, Template(TEMPLATE.read_text()).safe_substitute(values).encode(), PUBLIC)
+        install_file(
+            file or self.file, Template(TEMPLATE.read_text()).safe_substitute(values).encode(), PUBLIC_MODE
+        )
 
     def command(self, file: Path | None = None) -> list[str]:
         """What starts nginx in the foreground. Raises CommandError."""
         file = file or self.file
-        own = f'daemon off; pid "{file.with_name("nginx.pid")}";'
+        directives = f'daemon off; pid "{file.with_name("nginx.pid")}";'
         if os.geteuid() == 0:
-            own += f" user {self.user};"
-        return [find_nginx(), "-e", "stderr", "-c", str(file), "-g", own]
+            directives += f" user {self.user};"
+        return [find_nginx(), "-e", "stderr", "-c", str(file), "-g", directives]
 
     def check(self, file: Path) -> None:
         """Write the file to another place, and have nginx read it. Raises OSError, CommandError."""
         self.write(file)
-        done = subprocess.run(
+        result = subprocess.run(
             [*self.command(file), "-t", "-q"], capture_output=True, text=True, timeout=_CHECK_TIMEOUT_S
         )
-        if done.returncode:
-            said = done.stderr.strip().partition("\n")[0].partition(": ")[2]
-            raise CommandError(f"nginx refuses its settings ({said}): mend that in hub.toml")
+        if result.returncode:
+            message = result.stderr.strip().partition("\n")[0].partition(": ")[2]
+            raise CommandError(f"nginx refuses its settings ({message}): mend that in hub.toml")

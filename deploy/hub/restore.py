@@ -17,12 +17,12 @@ from collegium.system.settings_file import read_values
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
-from deploy.hub.backup import Backup, artifacts_of, key_files
-from deploy.hub.database_copy import copy_name, load_database
-from deploy.hub.doctor import worker_runs
-from deploy.hub.folders import PUBLIC, make_folders, put, sqlite_file
-from deploy.hub.init import alone
-from deploy.hub.ports import is_taken
+from deploy.hub.backup import BackupManifest, list_key_files, open_backup_artifacts
+from deploy.hub.database_copy import dump_file_name, restore_database
+from deploy.hub.doctor import is_worker_running
+from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_file
+from deploy.hub.init import lock_hub
+from deploy.hub.ports import is_port_in_use
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.chain.factory import open_reader
@@ -49,27 +49,27 @@ from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 
 
-def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Made:
+def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Progress:
     """Make the hub of a backup. Killed on the way, it leaves one that does not start, and can be run again.
 
     Raises:
         CommandError: the backup does not fit, the hub runs, or it has data and ``may_replace`` is not set.
     """
-    backup = Backup.read(folder)
+    backup = BackupManifest.read(folder)
     if keys is None and not config.exists():
         raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
     source = config if keys is None or config.exists() else keys / "hub.toml"
     settings = trusting(settings_of(read_values(source, Settings.model_fields), config))
-    _require_fit(settings, backup)
-    with alone(config):
+    _require_compatible(settings, backup)
+    with lock_hub(config):
         yield from steps.write_settings(config, source.read_bytes(), settings)
         make_folders(settings)
-        for name, (file, mode, owner) in key_files(settings, config).items():
+        for name, (file, mode, owner) in list_key_files(settings, config).items():
             if keys is not None and (keys / name).exists() and not file.exists():
-                put(file, (keys / name).read_bytes(), mode, owner)
+                install_file(file, (keys / name).read_bytes(), mode, owner)
                 yield f"from the backup of the keys: {file}"
         with acting_as(user_of(settings)):
-            relayer = chain.relayer_of(settings)
+            relayer = chain.read_relayer_address(settings)
         chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
         require_stopped(settings)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
@@ -77,13 +77,13 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
         yield from _load_artifacts(settings, backup, folder)
 
-        put(restore_marker(settings), f"{folder}\n".encode(), PUBLIC)
-        put(settings.deployment_file, backup.deployment.to_json(), PUBLIC)
-        load_database(settings, folder / backup.database)
+        install_file(restore_marker(settings), f"{folder}\n".encode(), PUBLIC_MODE)
+        install_file(settings.deployment_file, backup.deployment.to_json(), PUBLIC_MODE)
+        restore_database(settings, folder / backup.database)
         with acting_as(user_of(settings)):
             migrate(settings.database_url)
             report = _revoke_credentials(settings)
-            gap = _go_on(settings, backup, relayer)
+            gap = _resume_audit_log(settings, backup, relayer)
             _catch_up(settings, backup)
             for role in ("admin", "auditor"):
                 (settings.token_folder / role).unlink(missing_ok=True)
@@ -92,10 +92,10 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         if gap is not None:
             yield f"a row in the audit log that says: {gap.reason}"
         yield from joined(
-            steps.make_keys(settings),
-            steps.make_certificates(settings, config),
-            steps.make_files(settings, config),
-            steps.make_tokens(settings),
+            steps.ensure_keys(settings),
+            steps.ensure_certificates(settings, config),
+            steps.ensure_service_files(settings, config),
+            steps.ensure_tokens(settings),
         )
         restore_marker(settings).unlink()
 
@@ -105,7 +105,7 @@ def require_stopped(settings: Settings) -> None:
     try:
         # After half a restore the lease is the one that was saved.
         has_lease = not (restore_marker(settings).exists() or _is_empty(settings))
-        runs = is_taken((settings.host, settings.port)) or (has_lease and worker_runs(settings))
+        runs = is_port_in_use((settings.host, settings.port)) or (has_lease and is_worker_running(settings))
     except RecordsUnavailable:
         runs = False  # a database that nobody can use; what is wrong with it shows in the next step
     if runs:
@@ -115,21 +115,21 @@ def require_stopped(settings: Settings) -> None:
 
 def _is_empty(settings: Settings) -> bool:
     file = sqlite_file(settings)
-    return not file.exists() if file is not None else steps.revision_in(settings) is None
+    return not file.exists() if file is not None else steps.read_schema_revision(settings) is None
 
 
-def _require_fit(settings: Settings, backup: Backup) -> None:
+def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
     if backup.revision not in revisions():
         raise bad_input("the backup is of another version of Collegium: install that one", "unknown_schema")
-    if backup.database != copy_name(settings):
+    if backup.database != dump_file_name(settings):
         raise bad_input(f"{backup.database} is of another kind of database than database_url", "other_hub")
     if settings.deployment_file.exists() and settings.deployment() != backup.deployment:
         raise bad_input(f"the backup is of other contracts than {settings.deployment_file}", "other_hub")
 
 
-def _load_artifacts(settings: Settings, backup: Backup, folder: Path) -> steps.Made:
+def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) -> steps.Progress:
     """Add those of the backup; newer ones that are there stay."""
-    copies, user = artifacts_of(folder), user_of(settings)
+    copies, user = open_backup_artifacts(folder), user_of(settings)
     with acting_as(user):
         store = open_artifacts(settings)
     for digest in backup.artifacts:
@@ -149,7 +149,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     """Delete every credential, because any may have been revoked since the backup; return what to do next."""
     with closing(open_database(settings)) as records, records.write() as unit:
         query = select(PersonRecord).filter_by(way="passkey").order_by(PersonRecord.id)
-        people = [f"{person.name} ({person.role})" for person in unit.scalars(query)]
+        users = [f"{person.name} ({person.role})" for person in unit.scalars(query)]
         # Only the host: the path of a webhook's URL often holds the receiver's secret.
         receivers = [str(urlsplit(url).hostname) for url in unit.scalars(select(Subscription.url))]
         # The challenge key goes too: the record of which signed challenges were used is lost.
@@ -157,9 +157,9 @@ def _revoke_credentials(settings: Settings) -> list[str]:
             unit.execute(delete(table))
         unit.execute(delete(InviteRecord).where(InviteRecord.enrolment.is_(None)))
     report = ["all tokens, sessions, sign-in links, passkeys, open invites and webhooks are revoked"]
-    if people:
+    if users:
         report += [
-            f"these people need a new passkey, unless they have left since the backup: {', '.join(people)}",
+            f"these people need a new passkey, unless they have left since the backup: {', '.join(users)}",
             "let an admin back in with `collegium dashboard-link --person NAME`; under Settings, People, "
             "that admin removes who has left and creates a link for everybody else",
         ]
@@ -170,21 +170,21 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     return report
 
 
-def _catch_up(settings: Settings, backup: Backup) -> None:
+def _catch_up(settings: Settings, backup: BackupManifest) -> None:
     """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
     reader = open_reader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
     with closing(open_database(settings)) as records:
         Indexer(records, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
 
 
-def _go_on(settings: Settings, backup: Backup, relayer: str) -> Gap | None:
+def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) -> Gap | None:
     """Join the audit log to its anchors, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as records:
         with records.read() as unit:
             senders = {relayer, *unit.scalars(select(TransactionRow.sender).distinct())}
         epoch = max(
-            chain.anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
+            chain.read_anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
         )
         with records.write() as unit:
             unit.execute(delete(Lease))

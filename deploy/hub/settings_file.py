@@ -4,11 +4,11 @@ import os
 import sys
 from pathlib import Path
 
-from collegium.system.settings_file import commented, reference
+from collegium.system.settings_file import render_reference, render_toml
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
-AUTHORITY, CERTIFICATE = "tls/authority.pem", "tls/hub.pem"
+CA_FILE, CERTIFICATE_FILE = "tls/authority.pem", "tls/hub.pem"
 """Where the hub's own are, beside hub.toml. ``init`` makes them if the settings name these."""
 _HEAD = """\
 # The settings of a Collegium hub. Paths start at this file's folder.
@@ -33,9 +33,9 @@ one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.tom
 """
 
 
-def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]:
+def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, object]:
     """What was chosen, and a place for all else: the system's for the usual file, else beside it."""
-    state = Path(str(chosen.get("state_folder", "/var/lib/collegium" if config == DEFAULT_FILE else ".")))
+    state = Path(str(overrides.get("state_folder", "/var/lib/collegium" if config == DEFAULT_FILE else ".")))
     values: dict[str, object] = {
         "state_folder": state,
         "database_url": f"sqlite:///{state / 'database' / 'hub.sqlite3'}",
@@ -47,28 +47,28 @@ def first_settings(config: Path, chosen: dict[str, object]) -> dict[str, object]
         "relayer_key_file": "keys/relayer",
         "webhook_key_file": "keys/webhooks",
         "superlink_certificate_file": "tls/superlink.pem",
-        "trusted_proxies": chosen.get("host", "127.0.0.1"),
+        "trusted_proxies": overrides.get("host", "127.0.0.1"),
     }
-    if "certificate_file" not in chosen:
+    if "certificate_file" not in overrides:
         values |= {
-            "ca_file": AUTHORITY,
-            "certificate_file": CERTIFICATE,
+            "ca_file": CA_FILE,
+            "certificate_file": CERTIFICATE_FILE,
             "certificate_key_file": "tls/hub.key",
         }
     if config == DEFAULT_FILE and os.geteuid() == 0:
         values["user"] = "collegium"
-    return values | chosen
+    return values | overrides
 
 
-def settings_text(values: dict[str, object]) -> str:
+def render_settings_file(values: dict[str, object]) -> str:
     """Every setting under its explanation."""
-    return _HEAD + commented(Settings, values).replace(" = null\n", ' = ""\n')
+    return _HEAD + render_toml(Settings, values).replace(" = null\n", ' = ""\n')
 
 
-def settings_page() -> str:
+def render_settings_page() -> str:
     """Every setting, in Markdown."""
-    return _PAGE + reference(Settings)
+    return _PAGE + render_reference(Settings)
 
 
 if __name__ == "__main__":
-    sys.stdout.write(settings_page())
+    sys.stdout.write(render_settings_page())

@@ -13,13 +13,13 @@ from collegium.cli.output import bad_input
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain
-from deploy.hub.chain import Founding
-from deploy.hub.folders import PRIVATE, PUBLIC, make_folders, put, required
+from deploy.hub.chain import DeploymentPlan
+from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file, make_folders, require_setting
 from deploy.hub.parts import flower_connection_file, write_flower_connection
 from deploy.hub.proxy import ProxySettings
-from deploy.hub.settings_file import AUTHORITY, CERTIFICATE
-from deploy.hub.units import units
-from deploy.system import make_user
+from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
+from deploy.hub.units import render_units
+from deploy.system import ensure_system_user
 from orchestrator.audit.service import AuditedRecords
 from orchestrator.cli.server import record_here, require_schema
 from orchestrator.cli.users import HUB, PROXY, SUPERLINK, User, acting_as, user_of
@@ -34,81 +34,83 @@ from orchestrator.migrations.revision import revision_of
 from orchestrator.settings import Settings
 from orchestrator.web.access.attempts import attempt_here, attempting
 
-Made = Iterator[str]
+Progress = Iterator[str]
 """A line for each thing that was made, as soon as it is there."""
 
 
-def write_settings(config: Path, text: bytes, settings: Settings) -> Made:
+def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
     """The users, and hub.toml. It may hold passwords: root writes it, and the hub's own user reads it."""
-    for name in _make_users(settings):
+    for name in _ensure_users(settings):
         yield f"the user {name}"
     if not config.exists():
         if settings.user is None:
-            put(config, text, PRIVATE)
+            install_file(config, text, PRIVATE_MODE)
         else:
-            put(config, text, 0o640, User("root", 0, grp.getgrnam(settings.user).gr_gid))
+            install_file(config, text, 0o640, User("root", 0, grp.getgrnam(settings.user).gr_gid))
         yield f"the settings: {config}"
 
 
-def make_keys(settings: Settings) -> Made:
+def ensure_keys(settings: Settings) -> Progress:
     """The folders, the relayer's key and that of webhooks."""
     make_folders(settings)
     with acting_as(user_of(settings)):
         if not settings.relayer_key().exists():
-            put(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE)
-            yield f"the key of the relayer, {chain.relayer_of(settings)}: {settings.relayer_key()}"
+            install_file(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE_MODE)
+            yield f"the key of the relayer, {chain.read_relayer_address(settings)}: {settings.relayer_key()}"
         if settings.webhook_key_file is not None and not settings.webhook_key_file.exists():
-            put(settings.webhook_key_file, f"{secrets.token_hex(32)}\n".encode(), PRIVATE)
+            install_file(settings.webhook_key_file, f"{secrets.token_hex(32)}\n".encode(), PRIVATE_MODE)
             yield f"the key of webhooks: {settings.webhook_key_file}"
 
 
-def has_own_authority(settings: Settings, config: Path) -> bool:
+def has_own_ca(settings: Settings, config: Path) -> bool:
     """Whether the hub signs its certificate itself."""
     return (settings.ca_file, settings.certificate_file) == (
-        config.parent / AUTHORITY,
-        config.parent / CERTIFICATE,
+        config.parent / CA_FILE,
+        config.parent / CERTIFICATE_FILE,
     )
 
 
-def make_certificates(settings: Settings, config: Path) -> Made:
+def ensure_certificates(settings: Settings, config: Path) -> Progress:
     """The SuperLink's, and the hub's unless it was given one; these are also renewed when they end soon."""
-    inner = required(settings.superlink_certificate_file, "superlink_certificate_file")
+    superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     # The proxy asks for the name: nginx compares no address.
-    if certificates.keep_certificate(inner, ("localhost", "127.0.0.1"), None, user_of(settings, SUPERLINK)):
-        yield f"the SuperLink's certificate: {inner}"
-    if has_own_authority(settings, config):
-        authority, shown = config.parent / AUTHORITY, config.parent / CERTIFICATE
-        if certificates.keep_authority(authority):
-            yield f"an authority of the hub's own, for browsers and nodes to trust: {authority}"
-        if certificates.keep_certificate(shown, (public_host(settings),), authority):
-            yield f"the certificate for {public_host(settings)}: {shown}"
+    if certificates.ensure_certificate(
+        superlink_certificate, ("localhost", "127.0.0.1"), None, user_of(settings, SUPERLINK)
+    ):
+        yield f"the SuperLink's certificate: {superlink_certificate}"
+    if has_own_ca(settings, config):
+        ca_file, certificate = config.parent / CA_FILE, config.parent / CERTIFICATE_FILE
+        if certificates.ensure_ca(ca_file):
+            yield f"an authority of the hub's own, for browsers and nodes to trust: {ca_file}"
+        if certificates.ensure_certificate(certificate, (public_host(settings),), ca_file):
+            yield f"the certificate for {public_host(settings)}: {certificate}"
 
 
 def public_host(settings: Settings) -> str:
     """The name that the hub's certificate must have. Raises CommandError."""
-    url = urlsplit(required(settings.public_url, "public_url"))
+    url = urlsplit(require_setting(settings.public_url, "public_url"))
     if not url.hostname or url.path.strip("/") or url.username or url.port == 0:
         raise bad_input("public_url must be like https://hub.example.org, without a path", "bad_settings")
     return url.hostname
 
 
-def make_files(settings: Settings, config: Path, *, anew: bool = False) -> Made:
-    """The files of nginx, Flower and systemd; ``anew`` also those that are there."""
-    proxy = ProxySettings.of(settings)
-    if anew or not proxy.file.exists():
+def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = False) -> Progress:
+    """The files of nginx, Flower and systemd; ``overwrite`` also those that are there."""
+    proxy = ProxySettings.from_settings(settings)
+    if overwrite or not proxy.file.exists():
         proxy.write()
         yield f"the proxy's file: {proxy.file}"
     with acting_as(user_of(settings)):
-        if anew or not flower_connection_file(settings).exists():
+        if overwrite or not flower_connection_file(settings).exists():
             write_flower_connection(settings)
             yield f"Flower's connection: {flower_connection_file(settings)}"
-    for file, text in units(settings, config).items():
-        if not file.exists() or (anew and file.read_bytes() != text):
-            put(file, text, PUBLIC)
+    for file, text in render_units(settings, config).items():
+        if not file.exists() or (overwrite and file.read_bytes() != text):
+            install_file(file, text, PUBLIC_MODE)
             yield f"a unit: {file}"
 
 
-def revision_in(settings: Settings) -> str | None:
+def read_schema_revision(settings: Settings) -> str | None:
     """The schema that the database has; None in an empty one. Raises UnknownSchema."""
     with acting_as(user_of(settings)):
         engine = open_engine(settings.database_url)
@@ -126,17 +128,20 @@ def migrate_database(settings: Settings) -> str:
         return migrate(settings.database_url, entry)
 
 
-def make_schema(settings: Settings) -> Made:
+def ensure_schema(settings: Settings) -> Progress:
     """The tables of an empty database. An older one is left to ``upgrade``, which saves it first."""
-    if revision_in(settings) is None:
+    if read_schema_revision(settings) is None:
         yield f"the database's tables, revision {migrate_database(settings)}"
     with acting_as(user_of(settings)):
         require_schema(settings)
 
 
-def make_tokens(settings: Settings) -> Made:
+def ensure_tokens(settings: Settings) -> Progress:
     """The first tokens whose files are missing; the one that was in such a file is worthless then."""
-    coordinator, clock = required(settings.coordinator_token_file, "coordinator_token_file"), SystemClock()
+    coordinator, clock = (
+        require_setting(settings.coordinator_token_file, "coordinator_token_file"),
+        SystemClock(),
+    )
     with acting_as(user_of(settings)), closing(open_database(settings)) as plain:
         records = AuditedRecords(plain, clock)
         tokens = TokenService(records, clock)
@@ -149,7 +154,7 @@ def make_tokens(settings: Settings) -> Made:
                         query = select(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub")
                         for lost in unit.scalars(query).all():
                             revoke(unit, lost)
-                    put(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE)
+                    install_file(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE_MODE)
                 yield f"the {role}'s token: {file}"
         is_new = not coordinator.exists()
         tokens.keep_coordinator(coordinator)
@@ -157,33 +162,33 @@ def make_tokens(settings: Settings) -> Made:
             yield f"the coordinator's token: {coordinator}"
 
 
-def founding_file(config: Path) -> Path:
+def deployment_plan_file(config: Path) -> Path:
     """Keeps what the contracts are to be made with until the relayer can pay for them."""
-    return config.with_name("founding.json")
+    return config.with_name("deployment-plan.json")
 
 
-def make_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Made:
+def ensure_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Progress:
     """The deployment file: of ``existing`` contracts, or of new ones as the founding file says."""
-    file, plan = settings.deployment_file, founding_file(config)
+    file, plan_file = settings.deployment_file, deployment_plan_file(config)
     if not file.exists():
         if existing is not None:
             chain.require_contracts(settings.chain_rpc_url(), existing)
-            put(file, existing.to_json(), PUBLIC)
+            install_file(file, existing.to_json(), PUBLIC_MODE)
         else:
-            founding = Founding.model_validate_json(plan.read_bytes())
+            plan = DeploymentPlan.model_validate_json(plan_file.read_bytes())
             # First, so that no deployment is lost because it cannot be written down.
-            put(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC)
+            install_file(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC_MODE)
             trial.unlink()
             with acting_as(user_of(settings)):
-                deployment = chain.found(settings, founding)
-            put(file, deployment.to_json(), PUBLIC)
+                deployment = chain.deploy_contracts(settings, plan)
+            install_file(file, deployment.to_json(), PUBLIC_MODE)
             with acting_as(user_of(settings)):
                 record_here(settings, "deploy_contracts")
         yield f"where the contracts are, for the council's members to keep: {file}"
-    plan.unlink(missing_ok=True)
+    plan_file.unlink(missing_ok=True)
 
 
-def _make_users(settings: Settings) -> list[str]:
-    """Make those that are missing; their names. Raises SystemRefuses."""
-    names = [] if settings.user is None else [settings.user + ending for ending in (HUB, SUPERLINK, PROXY)]
-    return [name for name in names if make_user(name)]
+def _ensure_users(settings: Settings) -> list[str]:
+    """Make those that are missing; their names. Raises SystemSetupError."""
+    names = [] if settings.user is None else [settings.user + suffix for suffix in (HUB, SUPERLINK, PROXY)]
+    return [name for name in names if ensure_system_user(name)]

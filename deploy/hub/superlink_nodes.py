@@ -28,7 +28,7 @@ class SuperLinkNodes(BaseModel):
         return self.online is None or node in self.online
 
 
-def superlink_nodes(home: Path) -> SuperLinkNodes | None:
+def fetch_superlink_nodes(home: Path) -> SuperLinkNodes | None:
     """Of the SuperLink that a folder of Flower's names; None where it gives no such answer."""
     try:
         link = tomllib.loads((home / "config.toml").read_text())["superlink"][CONNECTION]

@@ -3,28 +3,30 @@
 import getpass
 from pathlib import Path
 
-from deploy.hub.folders import proxy_folder, superlink_folder, written_folders
-from deploy.hub.parts import COLLEGIUM, Part
-from deploy.system import SYSTEM_UNITS, WITHOUT_GPU, service_unit
+from deploy.hub.folders import proxy_folder, superlink_folder, writable_folders
+from deploy.hub.parts import COLLEGIUM_EXECUTABLE, Component
+from deploy.system import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_service_unit
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
 TARGET = "collegium-hub.target"
 _CAPABILITIES = {
-    Part.SUPERLINK: "CAP_SETUID CAP_SETGID",
+    Component.SUPERLINK: "CAP_SETUID CAP_SETGID",
     # nginx's first process stays root: it makes its workers' folders, and stops them.
-    Part.PROXY: "CAP_SETUID CAP_SETGID CAP_CHOWN CAP_KILL CAP_DAC_READ_SEARCH CAP_NET_BIND_SERVICE",
+    Component.PROXY: "CAP_SETUID CAP_SETGID CAP_CHOWN CAP_KILL CAP_DAC_READ_SEARCH CAP_NET_BIND_SERVICE",
 }
 
 
 def unit_folder(config: Path) -> Path:
     """systemd's own for a hub at the usual place, else one beside the settings."""
-    return SYSTEM_UNITS if config == DEFAULT_FILE else config.parent / "systemd"
+    return SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
 
 
-def units(settings: Settings, config: Path) -> dict[Path, bytes]:
+def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
     """The files, and what is in them."""
-    texts = {f"collegium-{part}.service": _service(part, settings, config) for part in Part}
+    texts = {
+        f"collegium-{component}.service": _service(component, settings, config) for component in Component
+    }
     texts[TARGET] = (
         f"[Unit]\nDescription=Collegium hub\nWants={' '.join(texts)}\n\n"
         "[Install]\nWantedBy=multi-user.target\n"
@@ -32,20 +34,27 @@ def units(settings: Settings, config: Path) -> dict[Path, bytes]:
     return {unit_folder(config) / name: text.encode() for name, text in texts.items()}
 
 
-def _service(part: Part, settings: Settings, config: Path) -> str:
-    own = {Part.SUPERLINK: [superlink_folder(settings)], Part.PROXY: [proxy_folder(settings)]}
-    written = own.get(part, written_folders(settings))
-    begins_as_root = settings.user is not None and part in _CAPABILITIES
+def _service(component: Component, settings: Settings, config: Path) -> str:
+    service_directives = {
+        Component.SUPERLINK: [superlink_folder(settings)],
+        Component.PROXY: [proxy_folder(settings)],
+    }
+    writable = service_directives.get(component, writable_folders(settings))
+    begins_as_root = settings.user is not None and component in _CAPABILITIES
     # With "!" it begins as root, to read hub.toml, which its own user must not; then it becomes that user.
-    program = f"{'!' * begins_as_root}{COLLEGIUM}"
-    return service_unit(
-        f"Collegium hub: {part}",
-        user=getpass.getuser() if settings.user is None else settings.user + part.user_ending,
-        command=[program, "hub", "start", "--only", part, "--config", config],
-        written=written,
-        read=[COLLEGIUM.parent, config, *(path for _, path in settings if isinstance(path, Path))],
-        relations=("After=postgresql.service", f"PartOf={TARGET}"),
-        own=("ProtectProc=invisible", *WITHOUT_GPU),
-        capabilities=_CAPABILITIES[part] if begins_as_root or part is Part.PROXY else "",
+    program = f"{'!' * begins_as_root}{COLLEGIUM_EXECUTABLE}"
+    return render_service_unit(
+        f"Collegium hub: {component}",
+        user=getpass.getuser() if settings.user is None else settings.user + component.user_suffix,
+        command=[program, "hub", "start", "--only", component, "--config", config],
+        writable=writable,
+        readable=[
+            COLLEGIUM_EXECUTABLE.parent,
+            config,
+            *(path for _, path in settings if isinstance(path, Path)),
+        ],
+        unit_directives=("After=postgresql.service", f"PartOf={TARGET}"),
+        service_directives=("ProtectProc=invisible", *NO_GPU_DIRECTIVES),
+        capabilities=_CAPABILITIES[component] if begins_as_root or component is Component.PROXY else "",
         wanted_by=None,
     )

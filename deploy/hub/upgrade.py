@@ -5,20 +5,20 @@ from pathlib import Path
 
 from collegium.cli.output import bad_input
 from deploy.hub import chain, steps
-from deploy.hub.backup import save_data
+from deploy.hub.backup import back_up_data
 from deploy.hub.folders import make_folders
-from deploy.hub.init import alone
+from deploy.hub.init import lock_hub
 from deploy.hub.restore import require_stopped
 from orchestrator.cli.server import require_no_restore
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings
 
 
-def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Made:
+def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Progress:
     """Save the database, migrate it, and make the files anew. Raises CommandError."""
-    with alone(config):
+    with lock_hub(config):
         require_no_restore(settings)
-        if (revision := steps.revision_in(settings)) is None:
+        if (revision := steps.read_schema_revision(settings)) is None:
             raise bad_input("the database is empty: run `collegium hub init`", "no_hub")
         # Contracts never change: a version for other ones must not touch this hub.
         chain.require_contracts(settings.chain_rpc_url(), settings.deployment())
@@ -27,10 +27,10 @@ def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Made:
             require_stopped(settings)
         out = out or settings.state_folder / "backups" / f"{datetime.now(UTC):%Y-%m-%dT%H%M%S}-{revision}"
         # No upgrade changes an artifact.
-        save_data(settings, out, with_artifacts=False)
+        back_up_data(settings, out, with_artifacts=False)
         yield f"a backup of the database: {out}"
         if is_old:
             yield f"the database's tables, revision {steps.migrate_database(settings)}"
         make_folders(settings)
-        yield from steps.make_certificates(settings, config)
-        yield from steps.make_files(settings, config, anew=True)
+        yield from steps.ensure_certificates(settings, config)
+        yield from steps.ensure_service_files(settings, config, overwrite=True)

@@ -6,8 +6,8 @@ import typer
 
 from collegium.chain.client import EndpointPool, Rpc
 from collegium.cli.output import reporting
-from deploy.hub.errors import in_words
-from deploy.hub.maintenance import Upkeep
+from deploy.hub.errors import translate_errors
+from deploy.hub.maintenance import Maintenance
 from orchestrator.cli.server import ConfigOption, become_hub, require_schema, require_strength
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
@@ -18,16 +18,16 @@ app = typer.Typer(add_completion=False)
 
 @app.command()
 @reporting
-@in_words()
+@translate_errors()
 def worker(_config: ConfigOption = None) -> None:
     """Follow the chain, relay what nodes signed, keep rounds moving, and renew or announce what ends."""
     settings = become_hub()
     require_strength(settings)
     require_schema(settings)
-    run(settings, _with_upkeep)
+    run(settings, _build_worker_with_maintenance)
 
 
-def _with_upkeep(settings: Settings) -> Worker:
+def _build_worker_with_maintenance(settings: Settings) -> Worker:
     built = build_worker(settings)
     # A developer's hub without Flower has its rounds coordinated by somebody else.
     if settings.flower_home is not None or not settings.development:
@@ -35,7 +35,7 @@ def _with_upkeep(settings: Settings) -> Worker:
             built.outbox,
             Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
         )
-        upkeep = Upkeep(
+        upkeep = Maintenance(
             settings, outbox.records, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
         )
         built.upkeep = upkeep.run_once

@@ -66,27 +66,36 @@ def init(
     from collegium.system.privileges import find_owner, resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from deploy.network import units
-    from deploy.network.machine import asked, by_owner_of, let_read, make_folder, owner_of, telling
-    from deploy.system import SYSTEM_UNITS
+    from deploy.network.machine import (
+        grant_read_access,
+        make_folder,
+        option_or_prompt,
+        owner_name,
+        run_as_owner,
+        telling,
+    )
+    from deploy.system import SYSTEM_UNIT_FOLDER
     from tier_local.provisioning import hospital as hospitals
     from tier_local.provisioning.provision import read_request
     from tier_local.training.model_cache import add_by_name
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
-    is_of_system = folder is None and os.geteuid() == 0
+    is_system_install = folder is None and os.geteuid() == 0
     with telling(as_json):
         home = resolve_folder(folder or default_folder("hospital"))
         file = home / hospitals.SETTINGS_FILE
         # As it was typed: whoever controls a link in it must not choose what root opens to the site.
         text, records = None, data_folder and data_folder.absolute()
         if not file.exists():
-            records = Path(asked(data_folder, "--data-folder", "the folder of the records")).absolute()
+            records = Path(
+                option_or_prompt(data_folder, "--data-folder", "the folder of the records")
+            ).absolute()
             real = records.resolve()
             text = hospitals.render_settings(
                 {
-                    "name": asked(name, "--name", "the hospital's name, as its network lists it"),
-                    "network": asked(network, "--network", "the network's name"),
-                    "authority": asked(
+                    "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
+                    "network": option_or_prompt(network, "--network", "the network's name"),
+                    "authority": option_or_prompt(
                         authority, "--authority", "the fingerprint of the network's authority"
                     ),
                     # What lies within the folder is carried with it.
@@ -95,55 +104,59 @@ def init(
                     "threads": threads or min(256, len(os.sched_getaffinity(0))),
                 }
             )
-        make_folder(home, user or ("collegium-hospital" if is_of_system else None))
-        made = by_owner_of(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
-        texts = units.hospital_units(file, made)
-        if is_of_system:
-            units.write_units(texts, SYSTEM_UNITS)
+        make_folder(home, user or ("collegium-hospital" if is_system_install else None))
+        hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
+        texts = units.render_hospital_units(file, hospital)
+        if is_system_install:
+            units.write_units(texts, SYSTEM_UNIT_FOLDER)
         else:
-            by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
-        key = by_owner_of(home, str, lambda: read_request(made.request_file).public_key_sha256)
+            run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
+        key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
         # Only the folder that root itself names: hospital.toml is the site's user's to change.
-        is_let = (
+        is_access_granted = (
             records is not None
             and records.is_dir()
             and find_owner(home) is not None
-            and let_read(owner_of(home), records, (TRAINING_FILE, HELDOUT_FILE))
+            and grant_read_access(owner_name(home), records, (TRAINING_FILE, HELDOUT_FILE))
         )
         if model is not None:
             typer.echo(f"getting {model} …", err=True)
             wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
-            by_owner_of(home, str, lambda: add_by_name(wanted, made.model_cache))
+            run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
     lines = [
-        f"{made.name} is in {home}, with its settings in {file.name}" + ("." if text else " as they were."),
-        *([f"The user {owner_of(home)} may now read the two files in {records}, by an ACL."] * is_let),
-        f"Read its policy, {made.policy_file}. A first one permits no task until you approve it.",
+        f"{hospital.name} is in {home}, with its settings in {file.name}"
+        + ("." if text else " as they were."),
+        *(
+            [f"The user {owner_name(home)} may now read the two files in {records}, by an ACL."]
+            * is_access_granted
+        ),
+        f"Read its policy, {hospital.policy_file}. A first one permits no task until you approve it.",
         'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
         "",
         "Next:",
         *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
-        *([] if made.has_kit else _way_of_request(made, file, key)),
+        *([] if hospital.has_kit else _request_instructions(hospital, file, key)),
         "  systemctl enable --now collegium-hospital    # without systemd: collegium hospital start"
-        if is_of_system
+        if is_system_install
         else f"  collegium hospital start    # a unit for systemd is in {home / 'systemd'}",
         "  collegium hospital doctor",
         "  collegium hospital approve    # when your network has offered a task",
     ]
-    facts = {"config": str(file), "policy": str(made.policy_file), **_facts_of_request(made, file, key)}
+    facts = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
     finish(facts, "\n".join(lines), as_json)
 
 
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Try what a round will need: policy, records, certificates, server, disk; of a task, one step."""
-    from collegium.system.checks import all_pass, words_of
+    from collegium.system.checks import all_pass, format_checks
     from deploy.network.machine import telling
     from tier_local.runners.hospital_checks import hospital_checks
 
     with telling(as_json):
-        found = hospital_checks(*_opened(config, task))
+        found = hospital_checks(*_load_hospital_and_task(config, task))
     envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
-    typer.echo(json.dumps(envelope) if as_json else words_of(found))
+    typer.echo(json.dumps(envelope) if as_json else format_checks(found))
     raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
 
 
@@ -155,7 +168,7 @@ def start(config: ConfigOption = None) -> None:
     from tier_local.runners.participant import LOG_FILE, serve
 
     with telling(as_json=False):
-        hospital, file = _settings(config)
+        hospital, file = _load_hospital(config)
         kit = prepare_kit(hospital, file)
         host, port = kit.server_address()
         typer.echo(f"{kit.name} connects to {host}:{port}; its log is {kit.folder / LOG_FILE}", err=True)
@@ -185,7 +198,7 @@ def approve(
             raise Failure("--yes needs DIGEST or --task: otherwise the server would choose what you approve")
         # First: it is the caller's file, and root becomes the site's user.
         spec = None if task is None else read_spec(task)
-        hospital, _ = _settings(config)
+        hospital, _ = _load_hospital(config)
         policy = _read_policy(hospital)
         spec = spec or _find_offer(hospital, digest, policy)
         if digest not in (None, spec.digest):
@@ -224,7 +237,7 @@ def revoke(
 
     with telling(as_json):
         digest = _parse_digest(digest)
-        hospital, _ = _settings(config)
+        hospital, _ = _load_hospital(config)
         _read_policy(hospital)
         revoke_task(hospital.policy_file, digest)
         words = f"{digest} is no longer approved.{_restart_hint(hospital)}"
@@ -239,7 +252,7 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     from tier_local.policy.description import ANY_TASK_WARNING
 
     with telling(as_json):
-        hospital, _ = _settings(config)
+        hospital, _ = _load_hospital(config)
         policy = _read_policy(hospital)
         names = {spec.digest: spec.name for spec in list_offered_tasks(hospital.state_folder)}
     is_any = policy.tasks == "any"
@@ -272,7 +285,7 @@ def fetch_model(
     from tier_local.provisioning.hospital import fetch_base_model
 
     with telling(as_json):
-        hospital, _, spec = _opened(config, task)
+        hospital, _, spec = _load_hospital_and_task(config, task)
         if spec is None:
             raise Failure("the network has asked about no task yet: name one with --task")
         # The server chose this spec, and with it what would be downloaded.
@@ -294,11 +307,11 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     from tier_local.provisioning.provision import read_request
 
     with telling(as_json):
-        hospital, file = _settings(config)
+        hospital, file = _load_hospital(config)
         create_signing_request(hospital)
         key = read_request(hospital.request_file).public_key_sha256
-    lines = ["Next:", *_way_of_request(hospital, file, key), "  Start the site again."]
-    finish(_facts_of_request(hospital, file, key), "\n".join(lines), as_json)
+    lines = ["Next:", *_request_instructions(hospital, file, key), "  Start the site again."]
+    finish(_request_data(hospital, file, key), "\n".join(lines), as_json)
 
 
 @app.command()
@@ -325,7 +338,7 @@ def withdraw(
             raise Failure("name the records, with --records, --line or --heldout-line")
         # First: it is the caller's file, and root becomes the site's user.
         named = [] if records is None else list(messages_by_line(records).values())
-        hospital, _ = _settings(config)
+        hospital, _ = _load_hospital(config)
         for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
             there = messages_by_line(hospital.data_folder / name) if numbers else {}
             if missing := set(numbers) - there.keys():
@@ -353,14 +366,14 @@ def withdraw(
             asdict(each.occasion) | {"records": len(each.hashes), "time_unix_s": each.time_unix_s}
             for each in found
         ],
-        "tell_the_network": commands,
+        "network_commands": commands,
     }
     done = "nothing was changed" if dry_run else "this site trains and votes on them no more"
-    lines = [f"{len(hashes)} records; {done}.", *_rounds_in_words(found, unused, commands)]
+    lines = [f"{len(hashes)} records; {done}.", *_describe_rounds(found, unused, commands)]
     finish(facts, "\n".join(lines), as_json)
 
 
-def _rounds_in_words(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:
+def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:
     from tier_local.job.exchange import JOB_KIND_LABELS
 
     for each in found:
@@ -377,7 +390,7 @@ def _rounds_in_words(found: "Sequence[RecordUse]", unused: int, commands: Sequen
         yield "None was trained on, so there is nothing to tell your network."
 
 
-def _settings(config: Path | None) -> "tuple[HospitalSettings, Path]":
+def _load_hospital(config: Path | None) -> "tuple[HospitalSettings, Path]":
     from collegium.system.privileges import become_owner_of
     from collegium.system.settings_file import find_settings
     from tier_local.provisioning.hospital import HospitalSettings
@@ -387,13 +400,15 @@ def _settings(config: Path | None) -> "tuple[HospitalSettings, Path]":
     return HospitalSettings.read(file), file
 
 
-def _opened(config: Path | None, task: Path | None) -> "tuple[HospitalSettings, Path, TaskSpec | None]":
+def _load_hospital_and_task(
+    config: Path | None, task: Path | None
+) -> "tuple[HospitalSettings, Path, TaskSpec | None]":
     from tier_local.policy.approval import list_offered_tasks
     from tier_local.runners.commands import read_spec
 
     # First: it is the caller's file, and root becomes the site's user.
     spec = None if task is None else read_spec(task)
-    hospital, file = _settings(config)
+    hospital, file = _load_hospital(config)
     return hospital, file, spec or next(iter(list_offered_tasks(hospital.state_folder)), None)
 
 
@@ -441,7 +456,7 @@ def _restart_hint(hospital: "HospitalSettings") -> str:
     return " The policy lies among other files, so restart the site: until then it refuses all work."
 
 
-def _way_of_request(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
+def _request_instructions(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
     return [
         f"  Send {hospital.request_file} to your network; it holds no secret.",
         f"  Tell it by telephone the fingerprint of your key: {key}",
@@ -449,7 +464,7 @@ def _way_of_request(hospital: "HospitalSettings", file: Path, key: str) -> list[
     ]
 
 
-def _facts_of_request(hospital: "HospitalSettings", file: Path, key: str) -> dict[str, str]:
+def _request_data(hospital: "HospitalSettings", file: Path, key: str) -> dict[str, str]:
     return {
         "request": str(hospital.request_file),
         "fingerprint": key,

@@ -18,12 +18,12 @@ from pydantic import ConfigDict, TypeAdapter
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
-from deploy.system import SYSTEM_PATH, administer, alone_in, make_user
+from deploy.system import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
 from tier_local.cli.output import fail
 from tier_local.errors import ExitCode, InnerRoundError
 
 _T = TypeVar("_T")
-_OTHERS_PASS = 0o711
+_TRAVERSABLE_MODE = 0o711
 _BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 _FAILED, _FAILURE = b"failed ", TypeAdapter(tuple[str, ExitCode])
 
@@ -63,13 +63,13 @@ def telling(as_json: bool) -> Iterator[None]:
         fail(failure.exit_code, failure.words, as_json)
 
 
-def asked(given: str | Path | None, option: str, question: str, default: str | None = None) -> str:
+def option_or_prompt(given: str | Path | None, option: str, prompt: str, default: str | None = None) -> str:
     """What an option gave; else what a person at the terminal answers. Raises Failure where there is none."""
     if given is not None:
         return str(given)
     if not sys.stdin.isatty():
-        raise Failure(f"{option} is missing: {question}")
-    return str(typer.prompt(question, default=default, err=True)).strip()
+        raise Failure(f"{option} is missing: {prompt}")
+    return str(typer.prompt(prompt, default=default, err=True)).strip()
 
 
 def make_folder(folder: Path, user: str | None) -> None:
@@ -79,12 +79,12 @@ def make_folder(folder: Path, user: str | None) -> None:
     with open_folder(folder) as descriptor:
         if not os.listdir(descriptor):
             # The network's server is another user, and has a folder in it.
-            os.fchmod(descriptor, _OTHERS_PASS)
+            os.fchmod(descriptor, _TRAVERSABLE_MODE)
             if user is not None:
-                os.fchown(descriptor, *_ids_for(folder, user))
+                os.fchown(descriptor, *_ensure_user_ids(folder, user))
 
 
-def give(home: Path, inner: Path, user: str) -> None:
+def chown_subfolder(home: Path, inner: Path, user: str) -> None:
     """Give a folder within a machine's folder to another user, who is created if need be.
 
     The machine's user can swap any path meanwhile. So this follows no link, and changes only what it has
@@ -106,7 +106,7 @@ def give(home: Path, inner: Path, user: str) -> None:
             folder = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
             stack.callback(os.close, folder)
         if os.fstat(folder).st_uid == previous_uid:
-            _chown_tree(folder, previous_uid, _ids_for(home / inner, user))
+            _chown_tree(folder, previous_uid, _ensure_user_ids(home / inner, user))
 
 
 def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> None:
@@ -125,30 +125,30 @@ def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> Non
     os.chown(opened, *ids)
 
 
-def _ids_for(folder: Path, user: str) -> tuple[int, int]:
+def _ensure_user_ids(folder: Path, user: str) -> tuple[int, int]:
     if os.geteuid() != 0:
         raise Failure(f"only root can give {folder} to the user {user}")
-    make_user(user, folder)
+    ensure_system_user(user, folder)
     entry = pwd.getpwnam(user)
     return entry.pw_uid, entry.pw_gid
 
 
-def let_read(user: str, folder: Path, names: Iterable[str]) -> bool:
+def grant_read_access(user: str, folder: Path, names: Iterable[str]) -> bool:
     """Let a user read these files of a folder, by an ACL (acl(5)); whether that was needed.
 
     Their owner stays, and is the one who sets the ACL: so it opens nothing that they could not open.
     Files that are links are skipped.
 
     Raises:
-        SystemRefuses: The ACL cannot be set.
-        UnsafePath: No single user controls a path.
+        SystemSetupError: The ACL cannot be set.
+        UnsafePathError: No single user controls a path.
     """
     files = [file for name in names if (file := folder / name).is_file() and not file.is_symlink()]
     wanted = {folder: "rx"} | dict.fromkeys(files, "r")
     missing = [path for path, rights in wanted.items() if not _has_rights(user, path, rights)]
     for path in missing:
         change = ("setfacl", "--modify", f"user:{user}:{wanted[path]}", "--", str(path))
-        administer(f"{user} cannot be let to read {path}", *change, user=find_owner(path))
+        run_system_command(f"{user} cannot be let to read {path}", *change, user=find_owner(path))
     return bool(missing)
 
 
@@ -163,7 +163,7 @@ def _has_rights(user: str, path: Path, rights: str) -> bool:
     )
 
 
-def owner_of(path: Path) -> str:
+def owner_name(path: Path) -> str:
     """The name of its owner; the number, where there is no such user."""
     if os.geteuid() == 0:
         # Not by stat: it follows links, and a link to a folder of root's would make the owner root.
@@ -176,41 +176,41 @@ def owner_of(path: Path) -> str:
         return str(uid)
 
 
-def by_owner_of(folder: Path, kind: type[_T], work: Callable[[], _T]) -> _T:
+def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
     """Have the folder's owner do the work, alone; root does not write where another user lays links.
 
-    Its result comes back as JSON of that ``kind``: what root unpickled, that user could make it run.
+    Its result comes back as JSON of that ``result_type``: what root unpickled, that user could make it run.
 
     Raises:
         Failure: as ``as_failures``, or another command is at work there.
     """
     with as_failures():
         if find_owner(folder) is None:
-            with alone_in(folder):
+            with lock_setup_folder(folder):
                 return work()
-    here, there = multiprocessing.Pipe(duplex=False)
+    reader, writer = multiprocessing.Pipe(duplex=False)
     # In a tuple, because a model or a dataclass by itself takes no settings from outside.
-    wrapped: Any = GenericAlias(tuple, (kind,))
-    done: TypeAdapter[tuple[_T]] = TypeAdapter(wrapped, config=_BYTES_AS_TEXT)
+    wrapped: Any = GenericAlias(tuple, (result_type,))
+    adapter: TypeAdapter[tuple[_T]] = TypeAdapter(wrapped, config=_BYTES_AS_TEXT)
 
     def as_owner() -> None:
         try:
             with as_failures():
                 become_owner_of(folder)
-                with alone_in(folder):
-                    there.send_bytes(done.dump_json((work(),)))
+                with lock_setup_folder(folder):
+                    writer.send_bytes(adapter.dump_json((work(),)))
         except Failure as failure:
-            there.send_bytes(_FAILED + _FAILURE.dump_json((failure.words, failure.exit_code)))
+            writer.send_bytes(_FAILED + _FAILURE.dump_json((failure.words, failure.exit_code)))
 
     child = multiprocessing.get_context("fork").Process(target=as_owner)
     child.start()
-    there.close()
+    writer.close()
     try:
-        said = here.recv_bytes()
+        reply = reader.recv_bytes()
     except EOFError:
         raise Failure(f"the work in {folder} broke off; run this again", ExitCode.FAILED) from None
     finally:
         child.join()
-    if said.startswith(_FAILED):
-        raise Failure(*_FAILURE.validate_json(said.removeprefix(_FAILED)))
-    return done.validate_json(said)[0]
+    if reply.startswith(_FAILED):
+        raise Failure(*_FAILURE.validate_json(reply.removeprefix(_FAILED)))
+    return adapter.validate_json(reply)[0]

@@ -42,34 +42,46 @@ def init(
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from contracts.protocol.invite import InvalidInvite, Invite
     from deploy.network import node_setup, units
-    from deploy.network.machine import Failure, asked, by_owner_of, give, make_folder, telling
-    from deploy.system import SYSTEM_UNITS
+    from deploy.network.machine import (
+        Failure,
+        chown_subfolder,
+        make_folder,
+        option_or_prompt,
+        run_as_owner,
+        telling,
+    )
+    from deploy.system import SYSTEM_UNIT_FOLDER
     from tier_global.errors import SetupError
     from tier_global.keys import read_key
     from tier_global.node.config import SETTINGS_FILE
 
-    is_usual = folder is None
-    is_of_system = is_usual and os.geteuid() == 0
-    if is_of_system:
+    is_default_folder = folder is None
+    is_system_install = is_default_folder and os.geteuid() == 0
+    if is_system_install:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
     with telling(as_json):
         home = resolve_folder(folder or default_folder("node"))
         settings_file = home / SETTINGS_FILE
-        letter = new = None
+        parsed_invite = options = None
         if invite is not None or not (home / node_setup.ENROLMENT_FILE).exists():
-            file = Path(asked(invite, "--invite", "the file with the invite"))
+            file = Path(option_or_prompt(invite, "--invite", "the file with the invite"))
             try:
-                letter = Invite.parse(_read_own(file))
+                parsed_invite = Invite.parse(_read_checked(file))
             except InvalidInvite as error:
                 raise Failure(f"{file}: {error}") from None
         if not settings_file.exists():
-            names = site or asked(None, "--site", "the hospitals' names, with spaces between").split()
-            question = "the name by which the hospitals reach this machine"
-            new = node_setup.NewNode(
-                rpc_url=asked(rpc_url, "--rpc-url", "your own endpoint of the chain"),
+            names = (
+                site or option_or_prompt(None, "--site", "the hospitals' names, with spaces between").split()
+            )
+            prompt = "the name by which the hospitals reach this machine"
+            options = node_setup.NodeOptions(
+                rpc_url=option_or_prompt(rpc_url, "--rpc-url", "your own endpoint of the chain"),
                 network={"sites": [{"name": name} for name in names]},
-                server=(asked(server_host, "--server-host", question, socket.gethostname()), server_port),
-                own_ca=_read_own(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
+                server=(
+                    option_or_prompt(server_host, "--server-host", prompt, socket.gethostname()),
+                    server_port,
+                ),
+                own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
                 more={"supernode_port": supernode_port},
             )
         try:
@@ -77,47 +89,49 @@ def init(
         except SetupError as error:
             raise Failure(str(error)) from error
         make_folder(home, user)
-        made = by_owner_of(home, node_setup.Made, lambda: node_setup.make_node(home, letter, new, owner))
+        summary = run_as_owner(
+            home, node_setup.NodeSummary, lambda: node_setup.set_up_node(home, parsed_invite, options, owner)
+        )
         # Not where node.toml says: the node's user may have written that.
-        if server_user is not None and made.server_kit == home / node_setup.SERVER:
-            give(home, node_setup.SERVER, server_user)
-        texts = units.node_units(settings_file, made.server_kit, made.authority_folder)
-        if is_of_system:
-            units.write_units(texts, SYSTEM_UNITS)
+        if server_user is not None and summary.server_kit == home / node_setup.SERVER_KIT:
+            chown_subfolder(home, node_setup.SERVER_KIT, server_user)
+        texts = units.render_node_units(settings_file, summary.server_kit, summary.authority_folder)
+        if is_system_install:
+            units.write_units(texts, SYSTEM_UNIT_FOLDER)
         else:
-            by_owner_of(home, type(None), lambda: units.write_units(texts, home / "systemd"))
+            run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
     lines = [
-        f"{made.network} is in {home}, with its settings in {settings_file.name}"
-        + (" as they were." if new is None else "."),
+        f"{summary.network} is in {home}, with its settings in {settings_file.name}"
+        + (" as they were." if options is None else "."),
         f"Keep a copy of {home / 'node.key'} in a safe place.",
         "",
         "The consortium's admin calls you. Read out this check number:",
-        f"  {made.check_number}",
+        f"  {summary.check_number}",
         "",
         "Compare this with a member of the council, by telephone and not through the hub:",
-        f"  enrolment       {made.enrolment}",
-        f"  your account    {made.address}",
-        f"  signing key     {made.signer}",
-        f"  who gives orders: {made.council}",
-        f"  sha256sum of deployment.json  {made.deployment_sha256}",
+        f"  enrolment       {summary.enrolment}",
+        f"  your account    {summary.address}",
+        f"  signing key     {summary.signer}",
+        f"  who gives orders: {summary.council}",
+        f"  sha256sum of deployment.json  {summary.deployment_sha256}",
         *(
-            ["", "Tell your hospitals the authority's fingerprint:", f"  {made.authority}"]
-            if made.authority
+            ["", "Tell your hospitals the authority's fingerprint:", f"  {summary.authority}"]
+            if summary.authority
             else []
         ),
         "",
         "Next:",
-        *([] if is_usual else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(settings_file))}"]),
+        *([] if is_default_folder else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(settings_file))}"]),
         "  collegium node doctor",
         "  systemctl enable --now collegium-node    # without systemd: collegium node start"
-        if is_of_system
+        if is_system_install
         else f"  collegium node start    # units for systemd are in {home / 'systemd'}",
     ]
-    facts = {name: value for name, value in vars(made).items() if not isinstance(value, Path)}
+    facts = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
     finish({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
 
 
-def _read_own(file: str | Path) -> str:
+def _read_checked(file: str | Path) -> str:
     """Read a file that a prompt or the environment named, which the command line's check has not seen."""
     from collegium.system.privileges import require_root_only
     from collegium.system.text_file import read_text
@@ -138,12 +152,12 @@ def certify(
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
-    from deploy.network.machine import by_owner_of, telling
+    from deploy.network.machine import run_as_owner, telling
     from tier_local.provisioning.provision import SIGNED_SUFFIX
 
     with telling(as_json):
         file, asked = find_settings("node", config), request.read_bytes()
-        answer, authority = by_owner_of(
+        answer, authority = run_as_owner(
             file.parent, tuple[bytes, str], lambda: node_setup.certify(file, hospital, asked, fingerprint)
         )
         out = request.with_name(hospital + SIGNED_SUFFIX)

@@ -16,12 +16,12 @@ from pydantic import ValidationError
 from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.system.files import atomic_write
 from collegium.system.privileges import find_owner, require_delegated, require_root_only
-from collegium.system.settings_file import commented
+from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.sanitize import first_fault
-from deploy.network.machine import Failure, by_owner_of
+from deploy.network.machine import Failure, run_as_owner
 from tier_global.cli.doctor import council_of
 from tier_global.cli.enrolment import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
@@ -39,7 +39,7 @@ from tier_local.provisioning.kit import Kit, Role
 
 ENROLMENT_FILE = "enrolment.json"
 FEDERATION = Path("federation")
-AUTHORITY, SERVER, ADMIN = (FEDERATION / name for name in ("authority", Role.SERVER, Role.ADMIN))
+CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("authority", Role.SERVER, Role.ADMIN))
 _HEAD = """\
 # The settings of this network's node; `collegium node doctor` tries them. Paths start at this file's folder.
 # Start the node again after a change; allowed_bundles and [network] count at once.
@@ -48,7 +48,7 @@ _HEAD = """\
 
 
 @dataclass(frozen=True)
-class NewNode:
+class NodeOptions:
     """What ``node.toml`` is made of, beside the invite."""
 
     rpc_url: str
@@ -63,7 +63,7 @@ class NewNode:
 
 
 @dataclass(frozen=True)
-class Made:
+class NodeSummary:
     """What people compare by telephone, and the folders that units and users are about."""
 
     network: str
@@ -79,8 +79,10 @@ class Made:
     authority_folder: Path | None
 
 
-def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: SigningKey | None) -> Made:
-    """Make what is missing in ``folder``; ``new`` is needed without settings, the invite before enrolment.
+def set_up_node(
+    folder: Path, invite: Invite | None, options: NodeOptions | None, owner: SigningKey | None
+) -> NodeSummary:
+    """Make what is missing in ``folder``; ``options`` is needed without settings, the invite before enrolment.
 
     Raises:
         Failure, BadInput, HubError, OSError.
@@ -88,8 +90,8 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
     with _as_failures():
         if not (folder / SETTINGS_FILE).exists():
             assert invite is not None
-            assert new is not None
-            _make_files(folder, invite, new, owner)
+            assert options is not None
+            _make_files(folder, invite, options, owner)
         config = open_settings(folder / SETTINGS_FILE)
         network, deployment = Network.read(config.file), read_deployment(config)
         if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
@@ -100,7 +102,7 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
         if invite is not None:
             _enrol(config, invite, owner)
         authority, enrolled = config.authority_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
-        return Made(
+        return NodeSummary(
             network=network.name,
             enrolment=enrolled["enrolment"],
             check_number=enrolled["check_number"],
@@ -116,10 +118,10 @@ def make_node(folder: Path, invite: Invite | None, new: NewNode | None, owner: S
 
 def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
     """The answer to a hospital's request, and the authority's fingerprint. Raises Failure, BadInput."""
-    network, authority = Network.read(settings_file), _authority(settings_file)
+    network, authority = Network.read(settings_file), _ca_folder(settings_file)
     if hospital not in [site.name for site in network.sites]:
         raise Failure(f"{hospital} is not among the sites in {settings_file}: add it there first")
-    return _answer(authority, hospital, request, fingerprint)
+    return _sign_request(authority, hospital, request, fingerprint)
 
 
 def renew(settings_file: Path) -> datetime:
@@ -133,32 +135,32 @@ def renew(settings_file: Path) -> datetime:
     if find_owner(kit) is None:
         require_root_only(kit, recursive=True)
 
-    def ask() -> tuple[str, bytes, str]:
+    def create_request() -> tuple[str, bytes, str]:
         old = Kit.load(kit)
         file = provision.create_request(
             kit / provision.REQUEST_FOLDER, network.name, old.name, old.role, old.server_address()[1]
         )
         return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
 
-    def vouch() -> tuple[bytes, str]:
-        authority = _authority(settings_file)
+    def sign() -> tuple[bytes, str]:
+        authority = _ca_folder(settings_file)
         if network.admin_kit is not None:
             provision.issue_kit(
                 authority, network.name, provision.admin_name(network.name), network.admin_kit
             )
-        return _answer(authority, *asked)
+        return _sign_request(authority, *asked)
 
-    def take() -> datetime:
+    def install_certificate() -> datetime:
         file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
         file.write_bytes(answer)
         return provision.install_kit(file.parent, file, fingerprint, kit).certificate().valid_until
 
-    asked = by_owner_of(kit, tuple[str, bytes, str], ask)
-    answer, fingerprint = by_owner_of(settings_file.parent, tuple[bytes, str], vouch)
-    return by_owner_of(kit, datetime, take)
+    asked = run_as_owner(kit, tuple[str, bytes, str], create_request)
+    answer, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
+    return run_as_owner(kit, datetime, install_certificate)
 
 
-def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+def _sign_request(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
     with tempfile.TemporaryDirectory() as folder:
         asked, answer = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
         asked.write_bytes(request)
@@ -169,7 +171,7 @@ def _answer(authority: Path, name: str, request: bytes, fingerprint: str) -> tup
         return answer.read_bytes(), provision.read_ca_fingerprint(authority)
 
 
-def _authority(settings_file: Path) -> Path:
+def _ca_folder(settings_file: Path) -> Path:
     with _as_failures():
         folder = NodeConfig.load(settings_file).authority_folder
     if folder is None:
@@ -177,47 +179,47 @@ def _authority(settings_file: Path) -> Path:
     return folder
 
 
-def _make_files(folder: Path, invite: Invite, new: NewNode, owner: SigningKey | None) -> None:
+def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:
     """``node.toml`` comes last: while it is missing, all can be said anew."""
-    settings, network = _checked(invite, new)
+    settings, network = _build_settings(invite, options)
     atomic_write(folder / "deployment.json", invite.deployment.to_json())
-    for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", new.own_ca)):
+    for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", options.own_ca)):
         if certificates is not None:
             atomic_write(folder / settings[name], certificates.encode())
-    if new.own_ca is not None:
+    if options.own_ca is not None:
         # The node's user may not be able to read the file that it came from.
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
     # Before the endpoint is written down: whether it is of the consortium's chain.
-    council_of(JsonRpcChainView(new.rpc_url, invite.deployment), invite.deployment)
+    council_of(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
     key_file = folder / "node.key"
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():
         create_flower_key(folder / flower_key)
-    if new.server is not None:
-        _make_federation(folder, invite.network, *new.server)
-    text = commented(NodeConfig, settings | {"address": (owner or key).address})
-    text += "\n[network]\n\n" + commented(Network, network)
+    if options.server is not None:
+        _make_federation(folder, invite.network, *options.server)
+    text = render_toml(NodeConfig, settings | {"address": (owner or key).address})
+    text += "\n[network]\n\n" + render_toml(Network, network)
     # Private: the address of a chain's endpoint often has a key in it.
     atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
 
 
-def _checked(invite: Invite, new: NewNode) -> tuple[dict[str, Any], dict[str, Any]]:
+def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any], dict[str, Any]]:
     """The settings but for the address, and their table ``network``."""
-    has_tls = str(new.more.get("superlink_url", invite.hub_url)).startswith("https://")
+    has_tls = str(options.more.get("superlink_url", invite.hub_url)).startswith("https://")
     settings: dict[str, Any] = {
-        "rpc_url": new.rpc_url,
-        "ca_file": new.own_ca and "own-ca.pem",
+        "rpc_url": options.rpc_url,
+        "ca_file": options.own_ca and "own-ca.pem",
         "hub_url": invite.hub_url,
         "hub_ca_file": invite.hub_ca and "hub-ca.pem",
         "signer_socket": "signer/socket",
         "flower_key_file": "flower.key" if has_tls else None,
         "allowed_bundles": [installed_bundle()],
-        **new.more,
+        **options.more,
     }
-    network = {"name": invite.network, **new.network}
-    if new.server is not None:
-        settings |= {"server_kit": SERVER, "authority_folder": AUTHORITY}
-        network |= {"environment": "production", "admin_kit": ADMIN}
+    network = {"name": invite.network, **options.network}
+    if options.server is not None:
+        settings |= {"server_kit": SERVER_KIT, "authority_folder": CA_FOLDER}
+        network |= {"environment": "production", "admin_kit": ADMIN_KIT}
     for site in network["sites"]:
         provision.check_site_name(site["name"])
     try:
@@ -229,16 +231,16 @@ def _checked(invite: Invite, new: NewNode) -> tuple[dict[str, Any], dict[str, An
 
 
 def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
-    authority = folder / AUTHORITY
+    authority = folder / CA_FOLDER
     authority.parent.mkdir(exist_ok=True)
     authority.parent.chmod(0o711)
     if not authority.exists():
         provision.create_ca(authority, network, host, port)
-    if (said := provision.read_server_address(authority)) != (host, port):
+    if (existing := provision.read_server_address(authority)) != (host, port):
         raise Failure(
-            f"{authority} was made for the server {said[0]}:{said[1]}: say that, or remove {authority.parent}"
+            f"{authority} was made for the server {existing[0]}:{existing[1]}: say that, or remove {authority.parent}"
         )
-    for name, kit in ((host, SERVER), (provision.admin_name(network), ADMIN)):
+    for name, kit in ((host, SERVER_KIT), (provision.admin_name(network), ADMIN_KIT)):
         (folder / kit).mkdir(mode=0o700, exist_ok=True)
         if not (folder / kit / "startup").exists():
             provision.issue_kit(authority, network, name, folder / kit)
@@ -252,8 +254,8 @@ def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None
     # As it was at first: later the server's kit may be another user's.
     certificate = before.get("certificate") or _server_fingerprint(config)
     number, check_number = enrol(config, invite, owner or read_key(config.key_file), certificate)
-    kept = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}
-    atomic_write(file, json.dumps(kept).encode())
+    state = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}
+    atomic_write(file, json.dumps(state).encode())
 
 
 def _server_fingerprint(config: NodeConfig) -> str:

@@ -2,13 +2,13 @@
 
 import sys
 
-from collegium.system.settings_file import reference
+from collegium.system.settings_file import render_reference
 from tier_global.node.config import NodeConfig
 from tier_local.network import Network
 from tier_local.provisioning.hospital import HospitalSettings
 
 
-def page() -> str:
+def render_page() -> str:
     """The reference of both machines' settings."""
     return f"""\
 # The settings of a node and of a hospital
@@ -18,14 +18,14 @@ Relative paths start at the file's folder.
 
 ## node.toml
 
-{reference(NodeConfig)}
+{render_reference(NodeConfig)}
 ### Its table `[network]`
 
-{reference(Network)}
+{render_reference(Network)}
 ## hospital.toml
 
-{reference(HospitalSettings)}"""
+{render_reference(HospitalSettings)}"""
 
 
 if __name__ == "__main__":
-    sys.stdout.write(page())
+    sys.stdout.write(render_page())

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 import typer
 
 from collegium.cli.output import Answer, CommandError, Commands, ExitCode, bad_input, say
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub, own_hub
 from orchestrator.cli.inputs import address_in, deployment_in, file_errors
 from orchestrator.cli.server import ConfigOption, as_hub, settings_or_error
@@ -32,7 +32,7 @@ def export(
 ) -> Answer:
     """Write the whole log into a file, which `collegium audit verify` reads anywhere."""
     with file_errors(out):
-        with written_whole(out) as file:
+        with atomic_writer(out) as file:
             _write_log(file, url, token_file, from_database)
         with out.open("rb") as written:
             count = sum(piece.count(b"\n") for piece in iter(lambda: written.read(1 << 20), b""))

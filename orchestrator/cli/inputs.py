@@ -10,7 +10,7 @@ import typer
 
 from collegium.chain.key_file import read_key
 from collegium.cli.output import CommandError, ExitCode, bad_input
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def file_errors(file: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
-    except UnsafePath as error:
+    except UnsafePathError as error:
         raise bad_input(str(error), error.code) from error
 
 

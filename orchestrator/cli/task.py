@@ -7,7 +7,7 @@ import typer
 
 from collegium.cli.output import Answer, Commands, answering, listed
 from collegium.cli.plugins import SharedGroup
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, file_errors, object_in
 from orchestrator.cli.task_folder import make_task, spec_in, upload_task
@@ -61,7 +61,7 @@ def list_tasks(api: Hub) -> Answer:
 @task.answering("evidence")
 def evidence(api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]) -> Answer:
     """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
-    with file_errors(out), written_whole(out) as file:
+    with file_errors(out), atomic_writer(out) as file:
         api.export_evidence(number, file)
     return Answer({"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more")
 

@@ -43,12 +43,12 @@ def acting_as(user: User | None) -> Iterator[None]:
     try:
         with privileges.acting_as(privileges.Account.lookup(user.uid) if user else None):
             yield
-    except privileges.NotForThisUser as error:
+    except privileges.InstallationUnreadableError as error:
         raise bad_input(str(error), error.code) from error
 
 
 def become(user: User | None) -> None:
     """Be this user for good."""
     if user is not None:
-        privileges.become(privileges.Account.lookup(user.uid), Path("/nonexistent"))
+        privileges.drop_privileges(privileges.Account.lookup(user.uid), Path("/nonexistent"))
         os.chdir("/")

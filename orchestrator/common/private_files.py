@@ -8,8 +8,8 @@ from io import StringIO
 from pathlib import Path
 from typing import TextIO
 
-from collegium.system.files import written_whole
-from collegium.system.text_file import text_of
+from collegium.system.files import atomic_writer
+from collegium.system.text_file import decode_text
 
 _MAX_BYTES = 1 << 16
 
@@ -27,7 +27,7 @@ def read_private(path: Path) -> str:
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            text = text_of(file.read(_MAX_BYTES)).strip()
+            text = decode_text(file.read(_MAX_BYTES)).strip()
     except OSError as error:
         raise PrivateFileError(f"{path} cannot be read: {error.strerror}") from error
     if mode & (stat.S_IRWXG | stat.S_IRWXO):
@@ -41,6 +41,6 @@ def read_private(path: Path) -> str:
 def private_file(path: Path) -> Iterator[TextIO]:
     """A new file that takes the place of ``path`` when the block ends without an error. Raises OSError."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with written_whole(path, is_private=True) as file, StringIO() as text:
+    with atomic_writer(path, is_private=True) as file, StringIO() as text:
         yield text
         file.write(text.getvalue().encode())

@@ -19,7 +19,7 @@ from joserfc.jwk import KeySet
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from collegium.http.client import open_client
-from collegium.system.clock_skew import ALLOWED_S
+from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
 from orchestrator.common.errors import Unauthenticated, Unavailable
 from orchestrator.identity.single_sign_on import Attempt, Person
 
@@ -90,7 +90,7 @@ class OidcProvider:
             keys = KeySet.import_key_set(self._ask(found.jwks_uri))
             token = jwt.decode(id_token, keys, algorithms=list(_ALGORITHMS))
             jwt.JWTClaimsRegistry(
-                leeway=ALLOWED_S,
+                leeway=MAX_CLOCK_SKEW_S,
                 iss={"essential": True, "value": self.issuer},
                 aud={"essential": True, "value": self.client_id},
                 sub={"essential": True},

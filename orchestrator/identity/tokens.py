@@ -16,7 +16,7 @@ from typing import Annotated
 from pydantic import ConfigDict, Field
 from sqlalchemy import delete, select
 
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from contracts.api.base import Integer, Name
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
@@ -223,7 +223,7 @@ class TokenService:
         """
         holder = self.authenticate(file.read_text(errors="replace").strip()) if file.exists() else None
         if holder is None or holder.expires_unix_s < self.clock.now_unix_s() + DEFAULT_LIFETIME_S // 2:
-            with attempting(attempt_here("renew_coordinator")), written_whole(file, is_private=True) as new:
+            with attempting(attempt_here("renew_coordinator")), atomic_writer(file, is_private=True) as new:
                 os.fchmod(new.fileno(), 0o640)
                 new.write(f"{self.issue('coordinator', 'coordinator')}\n".encode())
 

@@ -41,7 +41,7 @@ OPERATOR_KEY = RICH_KEYS[1]
 @pytest.fixture
 def _no_coordinator_check(monkeypatch: pytest.MonkeyPatch) -> None:
     """Building Flower's bundle takes seconds, and other tests do it."""
-    monkeypatch.setattr(doctor, "_coordinator", lambda _settings: iter(()))
+    monkeypatch.setattr(doctor, "_check_coordinator", lambda _settings: iter(()))
 
 
 def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from deploy.hub import chain, doctor
-from deploy.hub.certificates import keep_authority, keep_certificate
+from deploy.hub.certificates import ensure_ca, ensure_certificate
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.world import MEMBERS
@@ -46,7 +46,7 @@ def failures(hub: HubFolder) -> dict[str, str]:
 def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) -> None:
     options = [*hub.options(), *COUNCIL]
     said = hub.refused(1, *INIT, *options)
-    relayer = chain.relayer_of(hub.settings)
+    relayer = chain.read_relayer_address(hub.settings)
     (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
     hub.anvil.ask("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
     assert len(hub.done(*INIT)["made"]) == 1
@@ -126,10 +126,10 @@ def test_the_doctor_finds_what_would_stop_the_hub(
     hub.done(*INIT, f"--deployment={first.settings.deployment_file}")
 
     # Building Flower's bundle takes seconds, and the other tests do it.
-    monkeypatch.setattr(doctor, "_coordinator", lambda _settings: iter(()))
+    monkeypatch.setattr(doctor, "_check_coordinator", lambda _settings: iter(()))
     settings = hub.settings
-    keep_authority(other := tmp_path / "other.pem")
-    keep_certificate(tmp_path / "hub.pem", ("localhost",), other)
+    ensure_ca(other := tmp_path / "other.pem")
+    ensure_certificate(tmp_path / "hub.pem", ("localhost",), other)
     (tmp_path / "hub.key").replace(hub.folder / "tls" / "hub.key")
     (settings.token_folder / "admin").chmod(0o644)
     settings.artifact_folder.rmdir()

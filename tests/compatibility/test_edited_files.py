@@ -8,7 +8,7 @@ import pytest
 
 from collegium.chain.key_file import read_key
 from collegium.cli.output import CommandError
-from collegium.system.settings_file import commented
+from collegium.system.settings_file import render_toml
 from contracts.errors import ProtocolError
 from orchestrator.cli.inputs import object_in
 from orchestrator.common.private_files import PrivateFileError, read_private
@@ -25,7 +25,7 @@ from tier_local.training import model_cache
 
 HOSPITAL = {"name": "nord", "network": "aurora", "authority": "00" * 32, "data_folder": 'Befunde "Süd"\\'}
 NETWORK = {"name": "Süd", "environment": "production", "admin_kit": "kit", "sites": [{"name": "nord"}]}
-NODE = commented(NodeConfig, CONFIG) + "[network]\n" + commented(Network, NETWORK)
+NODE = render_toml(NodeConfig, CONFIG) + "[network]\n" + render_toml(Network, NETWORK)
 DRAFT = REPOSITORY / "deploy/demo/tiny_task.json"
 FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "node.toml": (NODE, NodeConfig.load),

@@ -9,7 +9,7 @@ from nvflare.fuel.flare_api.flare_api import new_secure_session
 
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.network.node_setup import ADMIN
+from deploy.network.node_setup import ADMIN_KIT
 from tests.hostile.attempts import Tally
 from tests.hostile.running_copy import RunningCopy
 from tests.support.federation import another_kit, own_listener
@@ -49,7 +49,7 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
 
 def _running_job(copy: RunningCopy) -> tuple[str, str]:
     """A network that is at work on a round, and the number of its job."""
-    kits = {name: Kit.load(copy.layout.network(name) / ADMIN) for name in NETWORK_NAMES}
+    kits = {name: Kit.load(copy.layout.network(name) / ADMIN_KIT) for name in NETWORK_NAMES}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S
     try:

@@ -115,7 +115,7 @@ class SimClock:
     def now_unix_s(self) -> float:
         return self.time_unix_s
 
-    def steady_s(self) -> float:
+    def monotonic_s(self) -> float:
         return self.time_unix_s - START_UNIX_S
 
     def sleep(self, seconds: float) -> None:
@@ -664,8 +664,8 @@ class TickingClock:
     def now_unix_s(self) -> float:
         return self._sim.clock.now_unix_s()
 
-    def steady_s(self) -> float:
-        return self._sim.clock.steady_s()
+    def monotonic_s(self) -> float:
+        return self._sim.clock.monotonic_s()
 
     def sleep(self, seconds: float) -> None:
         self._sim.ticks += 1

@@ -27,14 +27,14 @@ def doctor(
 ) -> None:
     """Try what a round will need: keys, chain, hub, clock, certificates, disk, server and hospitals."""
     with errors_as_sentences(as_json):
-        from collegium.system.checks import all_pass, words_of
+        from collegium.system.checks import all_pass, format_checks
         from tier_global.cli.doctor import node_checks, spec_of
         from tier_global.cli.settings import open_settings
 
         settings = open_settings(config)
         found = node_checks(settings, None if task is None else spec_of(settings, task))
     envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
-    typer.echo(json.dumps(envelope) if as_json else words_of(found))
+    typer.echo(json.dumps(envelope) if as_json else format_checks(found))
     raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
 
 

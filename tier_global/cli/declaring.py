@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from collegium.client.api import Client
 from collegium.client.errors import HubError
-from collegium.system.checks import RENEW_DAYS
+from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.clock import Clock, SystemClock
 from contracts.api.status import EgressSummary, NetworkStatus, SiteNews, SiteStatus
 from contracts.errors import ProtocolError
@@ -60,7 +60,7 @@ class Declarer:
 
     def turn(self) -> None:
         """Do what is due. What goes wrong is logged, and tried again after a pause that grows."""
-        now_s = self._clock.steady_s()
+        now_s = self._clock.monotonic_s()
         if now_s < self._try_at_s:
             return
         try:
@@ -107,7 +107,7 @@ def status_of(seen: NetworkStatus, news: Mapping[str, SiteNews | None], now_unix
     def of_site(site: SiteStatus) -> SiteStatus:
         heard = news.get(site.name) or SiteNews(name=site.name)
         ends_unix_s = heard.certificate_ends_unix_s
-        ends_soon = ends_unix_s is not None and ends_unix_s < now_unix_s + RENEW_DAYS * DAY_S
+        ends_soon = ends_unix_s is not None and ends_unix_s < now_unix_s + RENEWAL_WINDOW_DAYS * DAY_S
         return SiteStatus(
             name=site.name,
             ailment=site.ailment or heard.ailment or ("certificate_ends" if ends_soon else None),

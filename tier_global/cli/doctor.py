@@ -12,8 +12,16 @@ import httpx
 from collegium.chain.provider_check import check_provider
 from collegium.client.errors import HubError
 from collegium.http.client import open_client
-from collegium.system.checks import Check, confinement_check, disk_check, failed, note, ok, validity_check
-from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
+from collegium.system.checks import (
+    Check,
+    check_certificate_validity,
+    check_disk_space,
+    check_sandbox,
+    failed,
+    note,
+    ok,
+)
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from tier_global.cli.hub_link import hub_of, token_of
@@ -36,7 +44,7 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
     """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
     later = note if spec is None else failed
     more_bytes = 0 if spec is None else _ADAPTERS_OF_A_ROUND * spec.manifest.file_bytes
-    found = [confinement_check(), disk_check(config.file.parent, more_bytes), _bundle(config)]
+    found = [check_sandbox(), check_disk_space(config.file.parent, more_bytes), _bundle(config)]
     try:
         key, deployment = signing_key(config), read_deployment(config)
     except SetupError as error:
@@ -124,7 +132,9 @@ def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Che
                 for end in ("notBefore", "notAfter")
             )
             now = datetime.now(UTC)
-            yield validity_check("certificate of the hub", begins, ends, now, "tell the hub's admin")
+            yield check_certificate_validity(
+                "certificate of the hub", begins, ends, now, "tell the hub's admin"
+            )
         if config.flower_key_file is not None:
             public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
             yield _link(client, config.link_url, public_key.decode(), is_admitted)
@@ -137,9 +147,11 @@ def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
         return note("clock", "the hub does not say its time")
     # The hub says whole seconds, of some moment between the two.
     ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, came_unix_s - hub_unix_s)
-    if abs(ahead_s) <= NOTICED_S:
+    if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
         return ok("clock", "it agrees with the hub's")
-    return (note if abs(ahead_s) <= ALLOWED_S else failed)("clock", difference_in_words("the hub", ahead_s))
+    return (note if abs(ahead_s) <= MAX_CLOCK_SKEW_S else failed)(
+        "clock", describe_clock_skew("the hub", ahead_s)
+    )
 
 
 def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:

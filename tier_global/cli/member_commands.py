@@ -74,7 +74,7 @@ def approve(
     as_json: JsonOption = False,
 ) -> None:
     """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
-    from collegium.system.checks import all_pass, words_of
+    from collegium.system.checks import all_pass, format_checks
     from tier_global.cli.membership import signing_key
     from tier_global.node.factory import inner_of
 
@@ -86,7 +86,7 @@ def approve(
 
             typer.echo("asking the hospitals whether they can do it …", err=True)
             found = node_checks(settings, offer.spec, with_hub=payer_key_file is None)
-            typer.echo(words_of(found), err=True)
+            typer.echo(format_checks(found), err=True)
             if not all_pass(found):
                 fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
         policy = inner_of(settings).network_policy()
@@ -211,7 +211,7 @@ def withdraw(
         ):
             number, first = round_named(hub, task, first_round)
             found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
-    finish(found.model_dump(mode="json"), words_of(found), as_json)
+    finish(found.model_dump(mode="json"), format_checks(found), as_json)
 
 
 def rotate(

@@ -6,8 +6,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.http.ca_bundle import CA_VARIABLE
-from collegium.system.privileges import Account, NotForThisUser, UnsafePath, as_owner_of, become_owner_of
-from collegium.system.settings_file import InvalidSettings, find_settings
+from collegium.system.privileges import (
+    Account,
+    InstallationUnreadableError,
+    UnsafePathError,
+    as_owner_of,
+    become_owner_of,
+)
+from collegium.system.settings_file import InvalidSettingsError, find_settings
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
@@ -52,5 +58,5 @@ def _load(file: Path) -> NodeConfig:
 def _as_setup_errors() -> Iterator[None]:
     try:
         yield
-    except (InvalidSettings, NotForThisUser, UnsafePath) as error:
+    except (InvalidSettingsError, InstallationUnreadableError, UnsafePathError) as error:
         raise SetupError(str(error)) from error

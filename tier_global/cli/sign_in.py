@@ -5,7 +5,7 @@ import time
 import httpx
 
 from collegium.client.session import Session, parse_response
-from collegium.system.clock_skew import ALLOWED_S, difference_in_words
+from collegium.system.clock_skew import MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.api.identity import ChallengeResponse, TokenSecretResponse
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
@@ -35,8 +35,8 @@ def sign_in(
             raise NodeRefusal(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
             )
-        if abs(ahead_s := time.time() - asked.issued_unix_s) > ALLOWED_S:
-            raise NodeRefusal("wrong_time", difference_in_words(f"the hub at {domain_of(url)}", ahead_s))
+        if abs(ahead_s := time.time() - asked.issued_unix_s) > MAX_CLOCK_SKEW_S:
+            raise NodeRefusal("wrong_time", describe_clock_skew(f"the hub at {domain_of(url)}", ahead_s))
         try:
             message = SignIn(
                 url=url,

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from collegium.system.parent_process import die_with_parent
-from collegium.system.privileges import Account, UnsafePath, require_delegated
+from collegium.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
 from tier_global.cli.output import Part
 from tier_global.cli.settings import open_settings, settings_as_owner
@@ -90,7 +90,7 @@ def _require_kit(folder: Path, chosen_by: Account | None) -> None:
     if chosen_by is not None:
         try:
             require_delegated(folder, chosen_by)
-        except UnsafePath as error:
+        except UnsafePathError as error:
             raise SetupError(f"server_kit: {error}") from error
     if not os.path.exists(folder):
         raise SetupError(f"the server's kit {folder} is not there: correct server_kit")

@@ -37,7 +37,7 @@ class Absences:
 
     def tell(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
         """Tell the hub what is new of those who have handed nothing in, now and then."""
-        now_unix_s, now_s = self._clock.now_unix_s(), self._clock.steady_s()
+        now_unix_s, now_s = self._clock.now_unix_s(), self._clock.monotonic_s()
         if view.phase is not self._phase:
             self._phase, self._since_unix_s, self._told = view.phase, {}, {}
             # A short phase is looked at before it is over.

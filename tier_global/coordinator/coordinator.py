@@ -145,10 +145,10 @@ class Coordinator:
             HubUnavailableError: the orchestrator was away for too long.
             HubRejectedError: the orchestrator does not know the round, or does not let this coordinator read it.
         """
-        seen_s = in_time_s = entered_s = self._clock.steady_s()
+        seen_s = in_time_s = entered_s = self._clock.monotonic_s()
         phase: Phase | None = None
         while True:
-            now_s = self._clock.steady_s()
+            now_s = self._clock.monotonic_s()
             try:
                 view = self._hub.round(self._task, self._round)
                 seen_s, self._deadline_unix_s = now_s, view.deadline_unix_s
@@ -209,7 +209,7 @@ class Coordinator:
         match view.phase:
             case Phase.TRAINING:
                 yield Stage.TRAIN, view.waiting_for
-            case Phase.OPENING if self._clock.steady_s() >= self._grace_ends_s:
+            case Phase.OPENING if self._clock.monotonic_s() >= self._grace_ends_s:
                 yield Stage.OPEN, view.waiting_for
             case Phase.COMMITTING:
                 hopeful = [node for node in view.voters if not self._is_hopeless(node, Stage.COMMIT)]
@@ -245,7 +245,7 @@ class Coordinator:
                 continue
             if letter := self._mailbox.send(request, connection):
                 log.info("%s: asked %s", stage, node)
-                self._asked_s[node, stage] = now_s = self._clock.steady_s()
+                self._asked_s[node, stage] = now_s = self._clock.monotonic_s()
                 self._waiting[letter] = _Asked(node, stage, connection, now_s)
 
     def _is_to_be_asked(self, node: str, stage: Stage, connection: int) -> bool:
@@ -256,7 +256,9 @@ class Coordinator:
         settled = (
             self._relay.has(node, stage) or self._relay.rests(node, stage) or self._is_hopeless(node, stage)
         )
-        is_long_ago = self._clock.steady_s() - self._asked_s.get((node, stage), -ASK_PAUSE_S) >= ASK_PAUSE_S
+        is_long_ago = (
+            self._clock.monotonic_s() - self._asked_s.get((node, stage), -ASK_PAUSE_S) >= ASK_PAUSE_S
+        )
         return not (waits or settled) and is_long_ago and self._failures.is_over((node, stage))
 
     def _is_hopeless(self, node: str, stage: Stage) -> bool:
@@ -334,7 +336,7 @@ class Coordinator:
 
     def _write_down(self, asked: _Asked, arrival: Arrival) -> None:
         reply = arrival.reply
-        seconds = self._clock.steady_s() - asked.asked_s
+        seconds = self._clock.monotonic_s() - asked.asked_s
         log.info("%s: %s answered after %.1f s", asked.stage, asked.node, seconds)
         self._journal.write(
             JournalEntry(

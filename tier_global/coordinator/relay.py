@@ -109,7 +109,7 @@ class Relay:
     def hand_in_again(self, node: str, stage: Stage) -> None:
         """The answer of ``node`` is not on chain: if that has lasted, it may have been lost on the way."""
         answer, handed_in_s = self._handed_in.get((node, stage), (None, 0.0))
-        if answer and self._clock.steady_s() - handed_in_s > HAND_IN_AGAIN_S:
+        if answer and self._clock.monotonic_s() - handed_in_s > HAND_IN_AGAIN_S:
             del self._handed_in[node, stage]
             self._waiting.append(answer)
 
@@ -139,7 +139,7 @@ class Relay:
             self._absences.say(node, PHASE_OF[stage], AbsenceReason.ANSWER_REFUSED)
         else:
             log.info("%s: the answer of %s is handed in", stage, node)
-            self._handed_in[node, stage] = (answer, self._clock.steady_s())
+            self._handed_in[node, stage] = (answer, self._clock.monotonic_s())
 
     def _check(self, answer: Answer, view: RoundResponse) -> None:
         if not self._signers.knows(answer.node):

@@ -12,7 +12,7 @@ from flwr.server.superlink.linkstate import InMemoryLinkState
 from flwr.supercore.object_store import ObjectStore
 from flwr.superlink.federation import FederationManager
 
-from collegium.system.files import PARTIAL, atomic_write
+from collegium.system.files import PARTIAL_PREFIX, atomic_write
 
 log = logging.getLogger("collegium.superlink")
 
@@ -34,7 +34,7 @@ class RegisteredNodes(InMemoryLinkState):
         self.folder.chmod(_OTHERS_PASS)
         for file in self.folder.iterdir():
             try:
-                if file.name.startswith(PARTIAL):
+                if file.name.startswith(PARTIAL_PREFIX):
                     # Nobody was told that this node is in, and the proxy does not know it by that name.
                     file.unlink()
                     continue

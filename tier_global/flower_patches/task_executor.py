@@ -32,7 +32,7 @@ from flwr.supercore.runtime import RuntimeHttpClient
 
 from collegium.http.proxies import build_no_proxy_env
 from collegium.system.parent_process import die_with_parent
-from collegium.system.sandbox import Confinement, confine
+from collegium.system.sandbox import Sandbox, enter_sandbox
 
 POLL_S = 0.2
 """How often the daemon is asked for tasks."""
@@ -89,7 +89,7 @@ class Work:
     kinds: Collection[TaskType]
     do: Callable[[str], None]
     """Does the task of a token."""
-    keeps: Callable[[], Confinement]
+    keeps: Callable[[], Sandbox]
     """Asked for every task: what it names may have been replaced meanwhile."""
 
 
@@ -118,7 +118,7 @@ def _do(work: Work, supervisor: int, token: str) -> None:
     """Do a task, in a process that ``supervisor`` has forked for it."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     # A fork has one thread, so that all of it is confined.
-    confine(work.keeps())
+    enter_sandbox(work.keeps())
     die_with_parent(supervisor)
     work.do(token)
 

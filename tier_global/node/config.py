@@ -7,7 +7,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 
-from collegium.system.settings_file import InvalidSettings, read_settings, require_safe_paths
+from collegium.system.settings_file import InvalidSettingsError, read_settings, require_safe_paths
 from contracts.digests import Digest
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
@@ -78,7 +78,7 @@ class NodeConfig(BaseModel):
             config = read_settings(cls, path, delegated=["server_kit"])
             if config.inner_command and (program := shutil.which(config.inner_command[0])):
                 require_safe_paths(path, {"inner_command": Path(program)})
-        except InvalidSettings as error:
+        except InvalidSettingsError as error:
             raise SetupError(str(error)) from error
         config._file = path.resolve()
         return config

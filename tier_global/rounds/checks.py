@@ -4,7 +4,7 @@ import logging
 from collections.abc import Sequence
 
 from collegium.system.clock import Clock
-from collegium.system.clock_skew import NOTICED_S, difference_in_words
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView
 from tier_global.errors import NodeRefusal
@@ -36,7 +36,7 @@ class NodeChecks:
     def await_phase(self, request: Request, stage: Stage) -> RoundView:
         """The round, once it is in the stage's phase; waits up to HOLD_S while it is in the phase before."""
         wanted = PHASE_OF[stage]
-        patience_ends_s = self._clock.steady_s() + HOLD_S
+        patience_ends_s = self._clock.monotonic_s() + HOLD_S
         while True:
             facts = self._chain.round(request.task, request.round)
             if facts.phase == wanted:
@@ -46,7 +46,7 @@ class NodeChecks:
                 raise NodeRefusal(
                     "wrong_phase", f"the round is in phase {facts.phase.label}, not {wanted.label}"
                 )
-            if facts.phase + 1 != wanted or self._clock.steady_s() >= patience_ends_s:
+            if facts.phase + 1 != wanted or self._clock.monotonic_s() >= patience_ends_s:
                 raise NodeRefusal("too_early", f"the round is still in phase {facts.phase.label}")
             self._clock.sleep(_CHAIN_POLL_S)
 
@@ -95,7 +95,7 @@ class NodeChecks:
     def _deadline_here_unix_s(self, facts: RoundView) -> float:
         """What this machine's clock shows when the chain's shows the deadline."""
         ahead_s = self._chain.clock_ahead_s()
-        was_off, self._is_clock_off = self._is_clock_off, abs(ahead_s) > NOTICED_S
+        was_off, self._is_clock_off = self._is_clock_off, abs(ahead_s) > CLOCK_SKEW_WARNING_S
         if self._is_clock_off and not was_off:
-            log.warning("%s", difference_in_words("the chain", ahead_s))
+            log.warning("%s", describe_clock_skew("the chain", ahead_s))
         return facts.deadline_unix_s + ahead_s

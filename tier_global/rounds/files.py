@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Protocol
 
 from collegium.client.errors import HubRejectedError
-from collegium.system.files import PARTIAL, atomic_write, partial
+from collegium.system.files import PARTIAL_PREFIX, atomic_write, partial_path
 from contracts.adapter.adapter_file import FileTensors, write_tensors
 from contracts.adapter.manifest import Manifest, Named
 from contracts.digests import file_digest, sha256_digest
@@ -93,7 +93,7 @@ class RoundFiles:
 
     def write(self, manifest: Manifest, tensors: Iterable[Named]) -> str:
         """Put the canonical file of tensors here; its digest. Raises InvalidAdapter."""
-        beside = partial(self._folder / "new")
+        beside = partial_path(self._folder / "new")
         try:
             write_tensors(manifest, tensors, beside)
             digest = file_digest(beside)
@@ -112,7 +112,7 @@ class RoundFiles:
 
     def remove_partial(self) -> None:
         """Remove what a killed process was writing."""
-        for path in self._folder.glob(f"{PARTIAL}*"):
+        for path in self._folder.glob(f"{PARTIAL_PREFIX}*"):
             path.unlink(missing_ok=True)
 
     @contextmanager

@@ -24,7 +24,7 @@ from pathlib import Path
 from flwr.supercore.constant import TaskType
 
 from collegium.http.proxies import find_outbound_port
-from collegium.system.sandbox import Confinement, ConfinementError, require_possible
+from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower_patches.server_app_runner import coordinate_run
 from tier_global.flower_patches.task_executor import FlowerApi, Work, do_tasks
@@ -76,15 +76,15 @@ def main() -> int:
     settings = SuperLinkSettings.of(sys.argv[1:])
     show_logs()
     try:
-        require_possible()
-    except ConfinementError as error:
+        require_sandbox_support()
+    except SandboxError as error:
         sys.exit(str(error))
     home = server_app.flower_home()
     coordinators = home / "coordinators"
     coordinators.mkdir(parents=True, exist_ok=True)
     secret_file = home / "superexec.secret"
     write_private(secret_file, secrets.token_hex(32))
-    kept = Confinement(read=settings.reads, write=(home, *settings.writes))
+    kept = Sandbox(read=settings.reads, write=(home, *settings.writes))
     superlink = subprocess.Popen(
         kept.command(
             [
@@ -117,7 +117,7 @@ def main() -> int:
 
 def coordinator_keeps(
     settings: SuperLinkSettings, coordinators: Path, environment: Mapping[str, str]
-) -> Confinement:
+) -> Sandbox:
     """What a coordinator keeps of the machine."""
     named = [
         Path(environment[name])
@@ -128,7 +128,7 @@ def coordinator_keeps(
     if journal:
         Path(journal).touch(mode=0o600)
     hub_port = find_outbound_port(environment.get(server_app.URL_VARIABLE, ""))
-    return Confinement(
+    return Sandbox(
         read=tuple(path for path in named if path.exists()),
         write=(coordinators, *([Path(journal)] if journal else [])),
         connect_ports=(settings.port, *([hub_port] if hub_port else [])),

@@ -38,7 +38,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from collegium.system.clock_skew import ALLOWED_S, NOTICED_S, difference_in_words
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from collegium.system.parent_process import die_with_parent
 from contracts.sanitize import printable, shortened
 from tier_global.flower_patches.link_state import Letters
@@ -80,9 +80,9 @@ class NodesOnly:
             node_id = _registered(headers.get(FLEET_HTTP_PUBLIC_KEY_HEADER, ""), state)
             if node_id is None:
                 app = JSONResponse({"detail": "Invalid SuperNode authentication"}, HTTPStatus.UNAUTHORIZED)
-            elif abs(ahead_s := _ahead_s(headers.get(TIMESTAMP_HEADER, ""))) > NOTICED_S:
+            elif abs(ahead_s := _ahead_s(headers.get(TIMESTAMP_HEADER, ""))) > CLOCK_SKEW_WARNING_S:
                 sentence = self._name_clock(node_id, ahead_s, state)
-                if abs(ahead_s) > ALLOWED_S:
+                if abs(ahead_s) > MAX_CLOCK_SKEW_S:
                     app = JSONResponse({"detail": sentence}, HTTPStatus.UNAUTHORIZED)
         await app(scope, receive, send)
 
@@ -90,7 +90,7 @@ class NodesOnly:
         """Whose clock is off; the log has it once a minute. No signature was looked at yet."""
         name = next((each.name for each in state.get_node_info(node_ids=[node_id])), "") or node_id
         sentence, minute = (
-            difference_in_words("the hub", ahead_s, f"node {name}"),
+            describe_clock_skew("the hub", ahead_s, f"node {name}"),
             int(time.monotonic() // 60),
         )
         if self._named_in_minute.get(node_id) != minute:
@@ -244,7 +244,7 @@ def main() -> None:
         sys.exit("the SuperLink needs no database: it knows its nodes again, and coordinators ask again")
     object_store_factory.InMemoryObjectStore = Pieces  # type: ignore[attr-defined]
     linkstate_factory.InMemoryLinkState = State  # type: ignore[attr-defined]
-    vars(node_auth).update(SYSTEM_TIME_TOLERANCE=ALLOWED_S, TIMESTAMP_TOLERANCE=0)
+    vars(node_auth).update(SYSTEM_TIME_TOLERANCE=MAX_CLOCK_SKEW_S, TIMESTAMP_TOLERANCE=0)
     State.folder = get_flwr_home() / "nodes"
     sys.argv[1:] = [*flowers_own, "--host", arguments.host]
     logging.getLogger("flwr").addFilter(LogRateLimitFilter())

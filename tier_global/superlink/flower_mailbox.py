@@ -77,7 +77,7 @@ class FlowerMailbox:
     def _follow_the_silent(self) -> None:
         newest = {sent.node_id: sent for sent in self._open.values()}
         for node_id, sent in newest.items():
-            if not sent.follows and self._clock.steady_s() - sent.sent_s > FOLLOW_AFTER_S:
+            if not sent.follows and self._clock.monotonic_s() - sent.sent_s > FOLLOW_AFTER_S:
                 challenge = "0x" + secrets.token_hex(32)
                 request = IdentifyRequest(task=sent.task, round=sent.round, challenge=challenge)
                 self._send(request, node_id, follows=True)
@@ -87,7 +87,7 @@ class FlowerMailbox:
         message = Message(encode(request), dst_node_id=to, message_type=message_type)
         letter: str | None = next(iter(self._grid.push_messages([message])), None)
         if letter is not None:
-            self._open[letter] = _Sent(to, request.task, request.round, self._clock.steady_s(), follows)
+            self._open[letter] = _Sent(to, request.task, request.round, self._clock.monotonic_s(), follows)
         return letter
 
 

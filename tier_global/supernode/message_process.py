@@ -28,7 +28,7 @@ from flwr.supercore.run import RunNotRunningException
 from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
 
 from collegium.system.parent_process import die_with_parent
-from collegium.system.sandbox import Confinement
+from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefused
 from tier_global.flower.bundle import require_allowed
@@ -70,7 +70,7 @@ def answer(api: FlowerApi, token: str) -> None:
         push_task_output(client=client, context=context, sub_status=SubStatus.COMPLETED, details="")
 
 
-def _keeps() -> Confinement:
+def _keeps() -> Sandbox:
     return confinement_of(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE])), Path(os.environ["TMPDIR"]))
 
 

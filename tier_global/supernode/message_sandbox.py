@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from collegium.system.sandbox import Confinement, ConfinementError, require_possible
+from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
@@ -21,14 +21,14 @@ _FOLDER_OF_CURVES = "tensorboard:"
 """What comes before it in ``tracking``."""
 
 
-def confinement_of(config: NodeConfig, scratch_folder: Path) -> Confinement:
+def confinement_of(config: NodeConfig, scratch_folder: Path) -> Sandbox:
     """What the node of ``config`` needs to answer."""
     named = dict(_named(config))
     own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:
         own.append(config.key_file)
     command = [Path(word) for word in config.inner_command or () if Path(word).is_file()]
-    return Confinement(
+    return Sandbox(
         read=(*own, *command, *(path for path, written in named.items() if not written)),
         write=(config.state_folder, scratch_folder, *(path for path, written in named.items() if written)),
         # The signer's, and NVFlare's simulator has some.
@@ -59,8 +59,8 @@ def make_scratch_folder(config: NodeConfig) -> Path:
 def require_confinement() -> None:
     """Raise SetupError where processes cannot be confined, and the operator has not allowed that."""
     try:
-        require_possible()
-    except ConfinementError as error:
+        require_sandbox_support()
+    except SandboxError as error:
         raise SetupError(str(error)) from error
 
 

@@ -148,10 +148,10 @@ def _end(processes: list[subprocess.Popen[bytes]]) -> None:
     for process in processes:
         process.terminate()
     clock = SystemClock()
-    give_up_s = clock.steady_s() + _STOP_GRACE_S
+    give_up_s = clock.monotonic_s() + _STOP_GRACE_S
     for process in processes:
         try:
-            process.wait(max(0.0, give_up_s - clock.steady_s()))
+            process.wait(max(0.0, give_up_s - clock.monotonic_s()))
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

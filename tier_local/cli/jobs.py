@@ -16,7 +16,12 @@ from pathlib import Path
 from types import FrameType
 
 from collegium.system.files import atomic_write
-from collegium.system.privileges import NotForThisUser, UnsafePath, become_owner_of, require_root_only
+from collegium.system.privileges import (
+    InstallationUnreadableError,
+    UnsafePathError,
+    become_owner_of,
+    require_root_only,
+)
 from contracts.api.status import STATUS_FILE
 from contracts.protocol.terms import MAX_ROUNDS
 from tier_local.errors import (
@@ -55,7 +60,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
     try:
         _require_safe_arguments(options)
-    except UnsafePath as error:
+    except UnsafePathError as error:
         # No failure report: the folder for it may be the unsafe one.
         sys.stderr.write(f"tier_local: {error}\n")
         return ExitCode.BAD_INPUT
@@ -214,7 +219,7 @@ def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict
             raise InvalidInputError(f"{option} {pair!r}: the name {name!r} is taken")
         try:
             require_root_only(Path(file))
-        except UnsafePath as error:
+        except UnsafePathError as error:
             raise InvalidInputError(f"{option}: {error}") from error
         files[name] = Path(file)
     return files
@@ -298,7 +303,7 @@ def _status(options: argparse.Namespace) -> None:
 def _serve(options: argparse.Namespace) -> None:
     try:
         become_owner_of(options.kit)
-    except (NotForThisUser, UnsafePath) as error:
+    except (InstallationUnreadableError, UnsafePathError) as error:
         raise InvalidInputError(str(error)) from error
     serve(Kit.load(options.kit), options.exit_with_parent)
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from contracts.sanitize import readable
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Layout
@@ -189,8 +189,8 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
     make_output_folder(folder)
     try:
         with (
-            written_whole(folder / TRAINING_FILE, is_private=True) as train,
-            written_whole(folder / HELDOUT_FILE, is_private=True) as heldout,
+            atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
+            atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
         ):
             for line, is_out in zip(checked.lines, is_held_out.tolist(), strict=True):
                 (heldout if is_out else train).write(line + b"\n")

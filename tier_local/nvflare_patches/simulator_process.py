@@ -22,7 +22,7 @@ from typing import Any
 import psutil
 from nvflare.private.fed.app.simulator import simulator_runner
 
-from collegium.system.processes import runs
+from collegium.system.processes import is_alive
 
 _SIMULATOR_PACKAGE = "nvflare.private.fed.app.simulator"
 
@@ -38,7 +38,7 @@ class _ForkedSite:
 
     def poll(self) -> int | None:
         """Whether it has ended."""
-        return None if runs(self.pid) else 0
+        return None if is_alive(self.pid) else 0
 
     def wait(self, timeout: float) -> None:
         """Wait until it has. Raises TimeoutExpired."""

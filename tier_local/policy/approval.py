@@ -10,7 +10,7 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from collegium.system.files import atomic_write, written_whole
+from collegium.system.files import atomic_write, atomic_writer
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpec
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -114,7 +114,7 @@ def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> Non
     if status.st_uid != os.geteuid():
         raise InvalidInputError(f"{policy_file} belongs to another user; {remedy}")
     try:
-        with written_whole(policy_file, is_private=True) as file:
+        with atomic_writer(policy_file, is_private=True) as file:
             os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
             file.write(data)
         sync_folder(policy_file.parent)

@@ -28,7 +28,7 @@ from pydantic import (
     model_validator,
 )
 
-from collegium.system.text_file import text_of
+from collegium.system.text_file import decode_text
 from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import first_fault
 from contracts.task import TaskSpec
@@ -279,7 +279,7 @@ def read_policy(path: Path) -> Policy:
     """
     try:
         data = _read_safely(path)
-        return _parse(text_of(data))
+        return _parse(decode_text(data))
     except OSError as error:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Collection
 from pathlib import Path
 
-from collegium.system.files import written_whole
+from collegium.system.files import atomic_writer
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
@@ -76,7 +76,7 @@ def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
     path.parent.mkdir(mode=0o700, exist_ok=True)
     # Before the write, so that the bound holds wherever this process is killed.
     keep_newest(path, MAX_STORED_UPDATES)
-    with written_whole(path, is_private=True) as file:
+    with atomic_writer(path, is_private=True) as file:
         file.writelines(manifest.pieces(update))
     sync_folder(path.parent)
     sync_folder(path.parent.parent)

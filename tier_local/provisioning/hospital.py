@@ -9,7 +9,7 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from collegium.system.files import atomic_write
-from collegium.system.settings_file import InvalidSettings, commented, read_settings
+from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
 from contracts.sanitize import first_fault
 from contracts.task.base_model import BaseModelSpec
 from tier_local.errors import InvalidInputError
@@ -58,7 +58,7 @@ class HospitalSettings(BaseModel):
         """The settings in a file, with absolute paths. Raises InvalidInputError."""
         try:
             return read_settings(cls, path)
-        except InvalidSettings as error:
+        except InvalidSettingsError as error:
             raise InvalidInputError(str(error)) from error
 
     @property
@@ -134,7 +134,7 @@ def render_settings(values: Mapping[str, object]) -> str:
         HospitalSettings.model_validate({name: value for name, value in values.items() if value is not None})
     except ValidationError as error:
         raise InvalidInputError(first_fault(error)) from None
-    return _SETTINGS_HEADER + commented(HospitalSettings, values)
+    return _SETTINGS_HEADER + render_toml(HospitalSettings, values)
 
 
 def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:

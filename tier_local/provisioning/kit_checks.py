@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from collegium.system.checks import Check, failed, note, ok, validity_check
+from collegium.system.checks import Check, check_certificate_validity, failed, note, ok
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.kit import RENEWAL_HINTS, Certificate, Kit, Role
 
@@ -21,12 +21,12 @@ def check_certificate(kit: Kit, now: datetime) -> Check:
             return failed(name, f"it is not that of the key {kit.key_file}: {renewal}")
     except InvalidInputError as error:
         return failed(name, str(error))
-    of_authority = validity_check(
+    of_authority = check_certificate_validity(
         "certificate of the network's authority",
         *(authority.valid_from, authority.valid_until, now),
         "the network needs a new authority, and every hospital a new certificate",
     )
-    found = validity_check(name, own.valid_from, own.valid_until, now, renewal)
+    found = check_certificate_validity(name, own.valid_from, own.valid_until, now, renewal)
     return of_authority if found.state == "ok" and of_authority.state != "ok" else found
 
 
@@ -75,4 +75,6 @@ def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
         )
     else:
         yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
-        yield validity_check("certificate of the server", begins, ends, now, RENEWAL_HINTS[Role.SERVER])
+        yield check_certificate_validity(
+            "certificate of the server", begins, ends, now, RENEWAL_HINTS[Role.SERVER]
+        )

@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from collegium.system.checks import Check, all_pass, confinement_check, disk_check, failed, note, ok
+from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
 from contracts.task import TaskSpec
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.policy import consent
@@ -32,7 +32,7 @@ def hospital_checks(
     now = now or datetime.now(UTC)
     policy = _run_check("policy", lambda: _check_policy(hospital))
     own = [
-        confinement_check(),
+        check_sandbox(),
         policy,
         _run_check("egress log", lambda: _check_egress_log(hospital, now)),
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
@@ -43,7 +43,7 @@ def hospital_checks(
     found = [
         *own,
         *approvals,
-        disk_check(settings_file.parent),
+        check_disk_space(settings_file.parent),
         *_check_connection(hospital, settings_file, now),
     ]
     if spec is None:

@@ -19,7 +19,7 @@ from queue import Empty, SimpleQueue
 from typing import BinaryIO
 
 from collegium.system.processes import ProcessTree
-from collegium.system.sandbox import ConfinementError, require_possible
+from collegium.system.sandbox import SandboxError, require_sandbox_support
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
@@ -170,8 +170,8 @@ def _require_servable(kit: Kit) -> None:
     if (found := check_certificate(kit, datetime.now(UTC))).state == "failed":
         raise InvalidInputError(f"{kit.name}, {found.name}: {found.detail}")
     try:
-        require_possible()
-    except ConfinementError as error:
+        require_sandbox_support()
+    except SandboxError as error:
         raise InvalidInputError(str(error)) from error
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from collegium.system.sandbox import Confinement
+from collegium.system.sandbox import Sandbox
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
@@ -19,7 +19,7 @@ _LINKED_INTO_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
 """What is written in the workspace and looked for in the kit."""
 
 
-def build_kit_profile(kit: Kit) -> Confinement:
+def build_kit_profile(kit: Kit) -> Sandbox:
     """The kit, with a workspace to write in; and of a site what ``build_site_profile`` says.
 
     Raises:
@@ -28,15 +28,15 @@ def build_kit_profile(kit: Kit) -> Confinement:
     own = (
         build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
         if kit.role is Role.SITE
-        else Confinement()
+        else Sandbox()
     )
     return replace(own, read=(kit.folder, *own.read), write=(kit.workspace, scratch_folder(kit), *own.write))
 
 
-def build_site_profile(site: SiteFile) -> Confinement:
+def build_site_profile(site: SiteFile) -> Sandbox:
     """A site's records, base models, policy and state folder."""
     writes = () if site.state_folder is None else (site.state_folder,)
-    return Confinement(
+    return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True
     )
 
@@ -46,7 +46,7 @@ def scratch_folder(kit: Kit) -> Path:
     return kit.folder / "tmp"
 
 
-def make_workspace(kit: Kit, reach: Confinement) -> None:
+def make_workspace(kit: Kit, reach: Sandbox) -> None:
     """Make what the kit's processes write in, and the workspace such that NVFlare takes it for the kit."""
     # What killed processes left.
     shutil.rmtree(scratch_folder(kit), ignore_errors=True)

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
-from collegium.system.processes import ProcessTree, runs
+from collegium.system.processes import ProcessTree, is_alive
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
@@ -171,7 +171,7 @@ class ProcessMonitor:
             reason = f"NVFlare ended without an outcome, with exit code {exit_code}"
             return SiteNotStartedError(reason) if late else JobFailedError(reason)
         # A file that is just being written is empty.
-        dead = [site for site, process in started.items() if process and not runs(int(process))]
+        dead = [site for site, process in started.items() if process and not is_alive(int(process))]
         if len(self._process_files) - len(dead) < self._min_sites:
             return JobFailedError(f"no answer from {dead[0]}: {PROCESS_KILLED_MESSAGE}")
         could_answer = len(self._process_files) - len(dead) - len(late)

@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.system.files import atomic_write
-from collegium.system.privileges import UnsafePath, require_root_only
+from collegium.system.privileges import UnsafePathError, require_root_only
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
 from tier_local.errors import InvalidInputError, ModelNotFoundError
 from tier_local.training.model_files import compute_model_digest
@@ -118,7 +118,7 @@ def resolve_source(text: str, cache: Path) -> Source:
         return parse_model_name(text, cache)
     try:
         require_root_only(path, may_be_new=False, recursive=True)
-    except UnsafePath as error:
+    except UnsafePathError as error:
         raise InvalidInputError(str(error)) from error
     name = re.sub(r"[^A-Za-z0-9._-]+", "-", path.resolve().name).strip("-._") or "model"
     source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])

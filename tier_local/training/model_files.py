@@ -19,7 +19,7 @@ import numpy as np
 import rfc8785
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from collegium.system.files import PARTIAL
+from collegium.system.files import PARTIAL_PREFIX
 from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import shown
 from tier_local.errors import InvalidInputError
@@ -49,7 +49,7 @@ _PICKLED = ("*.bin", "*.pt", "*.pth", "*.ckpt")
 _LICENCES = re.compile(r"(licen[cs]e|notice|copying|use_policy)\b", re.IGNORECASE)
 _LFS_POINTER = b"version https://git-lfs"
 _HASH_CACHE_FILE = ".checked.json"
-_BOOKKEEPING = re.compile(rf"{re.escape(_HASH_CACHE_FILE)}|{re.escape(PARTIAL)}[0-9a-f]{{16}}")
+_BOOKKEEPING = re.compile(rf"{re.escape(_HASH_CACHE_FILE)}|{re.escape(PARTIAL_PREFIX)}[0-9a-f]{{16}}")
 _REDIRECTING_KEYS = {"transformers_weights", "configuration_files", "fast_tokenizer_files", "init_inputs"}
 _TOKENIZER_PATH_KEYS = {"vocab", "merges", "tokenizer_object"}
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import PARTIAL, atomic_write
+from collegium.system.files import PARTIAL_PREFIX, atomic_write
 from collegium.verify.cache import Cache
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
@@ -38,7 +38,7 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise InvalidInputError(f"another watcher uses {path}") from error
-        for left in (*path.glob(f"{PARTIAL}*"), *path.glob(f"verdicts/{PARTIAL}*")):
+        for left in (*path.glob(f"{PARTIAL_PREFIX}*"), *path.glob(f"verdicts/{PARTIAL_PREFIX}*")):
             left.unlink()
         new = Status(chain=deployment.chain_id, contract=deployment.rounds, task=task, validator=validator)
         yield WatchFolder(path, new, private_key)

@@ -17,7 +17,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from collegium.system.waits import is_over
+from collegium.system.waits import has_elapsed
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain import ports as chain
 from orchestrator.chain.ports import (
@@ -215,7 +215,7 @@ def may_ask_again(intent: Intent, now_unix_s: int) -> bool:
     """Whether a refused intent may be queued again: ever more slowly, so that a firm no costs little."""
     longest_s = LONGEST_PAYMENT_RETRY_S if isinstance(intent.call, chain.TreasuryCall) else LONGEST_RETRY_S
     delay_s = retry_delay_s(intent.attempts, longest_s)
-    return intent.may_be_asked_again and is_over(delay_s, intent.changed_unix_s, now_unix_s)
+    return intent.may_be_asked_again and has_elapsed(delay_s, intent.changed_unix_s, now_unix_s)
 
 
 def retry_delay_s(attempts: int, longest_s: int = LONGEST_RETRY_S) -> int:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import cast
 
-from collegium.system.waits import is_over
+from collegium.system.waits import has_elapsed
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import about, named
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -174,7 +174,7 @@ class OutboxProcessor:
     def _repriced(self, slot: Slot) -> Slot:
         """The slot, with a transaction that pays more where fees outgrew those it has; stored."""
         now_unix_s = self.clock.now_unix_s()
-        is_stuck = is_over(self.rules.stuck_after_s, slot.intents[0].changed_unix_s, now_unix_s)
+        is_stuck = has_elapsed(self.rules.stuck_after_s, slot.intents[0].changed_unix_s, now_unix_s)
         if not is_stuck or slot.sender != self.lane.sender:
             return slot
         paid = Fees(
@@ -217,7 +217,9 @@ class OutboxProcessor:
 
     def _is_to_be_sent_again(self, transaction: SignedTransaction) -> bool:
         last_sent_unix_s = self._sent_unix_s.get(transaction.hash)
-        return last_sent_unix_s is None or is_over(_REBROADCAST_S, last_sent_unix_s, self.clock.now_unix_s())
+        return last_sent_unix_s is None or has_elapsed(
+            _REBROADCAST_S, last_sent_unix_s, self.clock.now_unix_s()
+        )
 
     def _send(self, slot: Slot) -> None:
         """Broadcast the stored bytes; the intents are queued again if they can never be mined."""

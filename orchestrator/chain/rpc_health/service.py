@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import delete
 
-from collegium.system.clock_skew import NOTICED_S, difference_in_words
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rpc_health.assessment import Sighting, first_dispute, judge
 from orchestrator.chain.rpc_health.endpoint import Witness
@@ -76,10 +76,10 @@ class Witnesses:
         try:
             chain_id = witness.rpc.request_int("eth_chainId")
             ahead_s = witness.rpc.clock_ahead_s()
-            if abs(ahead_s - self._told_ahead_s.get(witness.name, 0)) > NOTICED_S:
+            if abs(ahead_s - self._told_ahead_s.get(witness.name, 0)) > CLOCK_SKEW_WARNING_S:
                 self._told_ahead_s[witness.name] = ahead_s
-                if abs(ahead_s) > NOTICED_S:
-                    logger.warning("%s", difference_in_words(f"the chain at the {witness.name}", ahead_s))
+                if abs(ahead_s) > CLOCK_SKEW_WARNING_S:
+                    logger.warning("%s", describe_clock_skew(f"the chain at the {witness.name}", ahead_s))
             return Sighting(witness.name, chain_id, witness.rpc.request_int("eth_blockNumber"))
         except ChainError as error:
             return Sighting(witness.name, chain_id, error=error)

@@ -14,7 +14,7 @@ from typing import Any, TypeVar, cast
 
 from sqlalchemy import select
 
-from collegium.system.clock_skew import NOTICED_S, difference_in_words
+from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database, UnitOfWork
@@ -98,8 +98,8 @@ class WorkerLease:
         renewal = (known.fence, known.expires_unix_s)
         if self._seen is None or self._seen[0] != renewal:
             ahead_s = known.expires_unix_s - self.duration_s - now_unix_s
-            if ahead_s > NOTICED_S and (self._seen is None or self._seen[0][0] != known.fence):
-                logger.warning("%s", difference_in_words(self.holder, ahead_s, known.holder))
+            if ahead_s > CLOCK_SKEW_WARNING_S and (self._seen is None or self._seen[0][0] != known.fence):
+                logger.warning("%s", describe_clock_skew(self.holder, ahead_s, known.holder))
             self._seen = renewal, now_unix_s + self.duration_s
         return Lease(known.holder, known.fence, min(known.expires_unix_s, self._seen[1]))
 

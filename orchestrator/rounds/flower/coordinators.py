@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import select
 
-from collegium.system.waits import is_over
+from collegium.system.waits import has_elapsed
 from orchestrator.chain.outbox.rules import retry_delay_s
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.clock import Clock
@@ -61,9 +61,11 @@ class Coordinators:
             if run.run_id is None:
                 # Not this worker's. When the one that was at it is dead, or could not record what came of
                 # it, nobody ever finishes it.
-                if is_over(LOST_AFTER_S, run.changed_unix_s, now_unix_s):
+                if has_elapsed(LOST_AFTER_S, run.changed_unix_s, now_unix_s):
                     self._save(run, "lost", error="the worker stopped while it submitted")
-            elif is_over(self.follow_every_s, self._asked_unix_s.get(run.id, run.changed_unix_s), now_unix_s):
+            elif has_elapsed(
+                self.follow_every_s, self._asked_unix_s.get(run.id, run.changed_unix_s), now_unix_s
+            ):
                 self._asked_unix_s[run.id] = now_unix_s
                 self._busy[run.id] = self._thread.submit(self._ask, run)
         for answer in answers:
@@ -119,4 +121,4 @@ def wants_coordinator(
     if not runs:
         return True
     has_ended = runs[-1].status not in UNFINISHED
-    return has_ended and is_over(retry_delay_s(len(runs)), runs[-1].changed_unix_s, now_unix_s)
+    return has_ended and has_elapsed(retry_delay_s(len(runs)), runs[-1].changed_unix_s, now_unix_s)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from collegium.system import sandbox
-from collegium.system.sandbox import Confinement
+from collegium.system.sandbox import Sandbox
 
 PROBE = """
 import ctypes, json, os, platform, socket, subprocess, sys
@@ -82,7 +82,7 @@ class Machine:
     port: int
     other_port: int
 
-    def run(self, kept: Confinement, *command: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, kept: Sandbox, *command: str) -> "subprocess.CompletedProcess[str]":
         return subprocess.run(kept.command(command), capture_output=True, text=True, timeout=60, check=False)
 
 
@@ -112,7 +112,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 @pytest.fixture(scope="module")
 def done(machine: Machine) -> dict[str, str]:
     """What a confined process tried, and the error that each attempt ended with, "" for none."""
-    kept = Confinement(write=(machine.folder / "here",), connect_ports=(machine.port,))
+    kept = Sandbox(write=(machine.folder / "here",), connect_ports=(machine.port,))
     numbers = (machine.outsider, machine.port, machine.other_port)
     ended = machine.run(kept, sys.executable, "-c", PROBE, str(machine.folder), *map(str, numbers))
     assert ended.returncode == 0, ended.stderr
@@ -131,7 +131,7 @@ def test_a_confined_process_reaches_nothing_of_others(done: dict[str, str], mach
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can hide them")
 def test_a_confined_process_of_root_sees_no_other_and_keeps_no_powers(machine: Machine) -> None:
-    seen = machine.run(Confinement(), "sh", "-c", "cat /proc/[0-9]*/cmdline; grep CapEff /proc/self/status")
+    seen = machine.run(Sandbox(), "sh", "-c", "cat /proc/[0-9]*/cmdline; grep CapEff /proc/self/status")
     assert "sleep" not in seen.stdout
     powers = int(seen.stdout.split()[-1], 16)
     assert powers & ~(1 << 1 | 1 << 10) == 0
@@ -139,7 +139,7 @@ def test_a_confined_process_of_root_sees_no_other_and_keeps_no_powers(machine: M
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can start a process as somebody else")
 def test_a_process_started_as_another_user_keeps_nothing_of_root(machine: Machine) -> None:
-    kept = Confinement(user="nobody")
+    kept = Sandbox(user="nobody")
     seen = machine.run(
         kept, "sh", "-c", "id -u; id -G; grep -E '^Cap(Prm|Eff|Amb)' /proc/self/status | cut -f2 | sort -u"
     )
@@ -150,7 +150,7 @@ def test_a_process_started_as_another_user_keeps_nothing_of_root(machine: Machin
 
 def test_what_cannot_be_opened_up_is_said(machine: Machine) -> None:
     missing = machine.folder / "missing"
-    ended = machine.run(Confinement(read=(missing,)), "true")
+    ended = machine.run(Sandbox(read=(missing,)), "true")
     assert (ended.returncode, ended.stderr) == (
         1,
         f"cannot be confined: {missing}: No such file or directory\n",
@@ -172,8 +172,8 @@ os.execv(sys.argv[1], sys.argv[1:])
 @pytest.mark.parametrize("allowed", ["0", "1"])
 def test_without_landlock_nothing_runs_unless_the_operator_says_so(allowed: str) -> None:
     ended = subprocess.run(
-        [sys.executable, "-c", WITHOUT_LANDLOCK, *Confinement().command(["echo", "runs"])],
-        env=os.environ | {sandbox.UNCONFINED_VARIABLE: allowed},
+        [sys.executable, "-c", WITHOUT_LANDLOCK, *Sandbox().command(["echo", "runs"])],
+        env=os.environ | {sandbox.NO_SANDBOX_VARIABLE: allowed},
         capture_output=True,
         text=True,
         timeout=60,
@@ -184,4 +184,4 @@ def test_without_landlock_nothing_runs_unless_the_operator_says_so(allowed: str)
     else:
         assert (ended.returncode, ended.stdout) == (1, "")
         assert "this kernel has no Landlock" in ended.stderr
-        assert f"{sandbox.UNCONFINED_VARIABLE}=1" in ended.stderr
+        assert f"{sandbox.NO_SANDBOX_VARIABLE}=1" in ended.stderr

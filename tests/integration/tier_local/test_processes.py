@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from collegium.system import processes
-from collegium.system.processes import MARK_VARIABLE, ProcessTree, runs
+from collegium.system.processes import MARK_VARIABLE, ProcessTree, is_alive
 
 DEADLINE_SECONDS = 20.0
 
@@ -45,10 +45,10 @@ parent = os.getppid()
 print("-", os.getpid(), flush=True)
 while os.getppid() == parent:
     time.sleep(0.01)
-from collegium.system.processes import ParentGone, ProcessTree
+from collegium.system.processes import ParentExitedError, ProcessTree
 try:
     ProcessTree.guard(exit_with_parent=parent)
-except ParentGone as gone:
+except ParentExitedError as gone:
     pathlib.Path(sys.argv[1], "said").write_text(str(gone))
 """
 
@@ -226,7 +226,7 @@ def test_a_parent_that_died_before_the_tree_was_asked_for_is_noticed(scratch: Pa
     parent, _, supervisor = start_and_read_identity(PARENT_OF.format(LATE_SUPERVISOR), str(scratch))
     parent.kill()
     parent.wait()
-    wait_until(lambda: not runs(supervisor), "the supervisor has ended")
+    wait_until(lambda: not is_alive(supervisor), "the supervisor has ended")
     assert (scratch / "said").read_text() == f"the process {parent.pid} that asked for this one is gone"
 
 
@@ -234,7 +234,7 @@ def test_the_command_follows_its_parent_while_it_imports() -> None:
     parent, _, command = start_and_read_identity(PARENT_OF.format(IMPORTING_COMMAND))
     parent.kill()
     parent.wait()
-    wait_until(lambda: not runs(command), "the command has ended")
+    wait_until(lambda: not is_alive(command), "the command has ended")
 
 
 @pytest.mark.parametrize("pid", [pytest.param(os.getpid(), id="own"), 1, (1 << 22) - 1, 1 << 40, 0, -1])
@@ -245,7 +245,7 @@ def test_only_the_parent_itself_is_followed(pid: int) -> None:
     done = subprocess.run(
         [sys.executable, "-c", between], capture_output=True, text=True, timeout=DEADLINE_SECONDS, check=True
     )
-    assert "ParentGone" in done.stderr
+    assert "ParentExitedError" in done.stderr
 
 
 def test_an_outer_tree_ends_an_inner_one_with_its_supervisor(scratch: Path) -> None:
@@ -275,8 +275,8 @@ def test_ending_the_inner_tree_spares_the_outer_one() -> None:
 
 def test_a_zombie_does_not_run() -> None:
     process = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
-    assert runs(process.pid)
+    assert is_alive(process.pid)
     process.kill()
-    wait_until(lambda: not runs(process.pid), "dead, although nobody has waited for it")
+    wait_until(lambda: not is_alive(process.pid), "dead, although nobody has waited for it")
     process.wait()
-    assert not runs(process.pid)
+    assert not is_alive(process.pid)

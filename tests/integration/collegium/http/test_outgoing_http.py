@@ -22,7 +22,7 @@ from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
 from collegium.http.ca_bundle import CA_VARIABLE, ca_bundle_path, load_ssl_context
 from collegium.http.proxies import build_no_proxy_env, find_outbound_port, find_proxy
-from collegium.system.sandbox import Confinement
+from collegium.system.sandbox import Sandbox
 from collegium.verify.artifact_source import HttpSource
 from collegium.verify.errors import ArtifactSourceError
 from tests.support.certificates import self_signed
@@ -164,7 +164,7 @@ def test_a_confined_process_can_read_the_authority(tmp_path: Path, monkeypatch: 
     certificate, key = self_signed(tmp_path)
     monkeypatch.setenv(CA_VARIABLE, str(certificate))
     for file, exit_code in ((certificate, 0), (key, 1)):
-        command = Confinement().command([sys.executable, "-c", f"open({str(file)!r})"])
+        command = Sandbox().command([sys.executable, "-c", f"open({str(file)!r})"])
         assert subprocess.run(command, capture_output=True, check=False).returncode == exit_code
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from collegium.system.sandbox import Confinement
+from collegium.system.sandbox import Sandbox
 from tests.support.federation import Federation, provision
 from tests.support.local_world import make_world
 from tests.support.node_settings import set_settings
@@ -35,7 +35,7 @@ print(json.dumps([path for path in sys.argv[1:] if can_read(path)]))
 """
 
 
-def readable(kept: Confinement, files: Collection[Path]) -> set[Path]:
+def readable(kept: Sandbox, files: Collection[Path]) -> set[Path]:
     """Those of the files that a process can read that keeps so much."""
     command = kept.command([sys.executable, "-c", READ_ALL, *map(str, files)])
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -95,16 +95,16 @@ def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
     ]
     settings = SuperLinkSettings.of([str(tmp_path / part) if "/" in part else part for part in options])
 
-    kept = Confinement(read=settings.reads)
+    kept = Sandbox(read=settings.reads)
 
     assert readable(kept, files.values()) == {files[f"tls/{name}"] for name in ("key", "certificate", "root")}
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Callable[..., tuple[Confinement, Mapping[str, Path]]]:
+def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
     """Makes a node whose network has one hospital here: what answers a message keeps, and the files."""
 
-    def make(**settings: object) -> tuple[Confinement, Mapping[str, Path]]:
+    def make(**settings: object) -> tuple[Sandbox, Mapping[str, Path]]:
         files = write_files(
             tmp_path,
             *("node/node.key", "node/flower", "node/deployment.json", "node/state/record.sqlite"),
@@ -136,7 +136,7 @@ def node(tmp_path: Path) -> Callable[..., tuple[Confinement, Mapping[str, Path]]
 
 
 def test_an_inner_job_writes_the_networks_curves(
-    node: Callable[..., tuple[Confinement, Mapping[str, Path]]], tmp_path: Path
+    node: Callable[..., tuple[Sandbox, Mapping[str, Path]]], tmp_path: Path
 ) -> None:
     kept, _ = node()
     assert (tmp_path / "curves").resolve() in kept.write
@@ -144,7 +144,7 @@ def test_an_inner_job_writes_the_networks_curves(
 
 
 def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
-    node: Callable[..., tuple[Confinement, Mapping[str, Path]]],
+    node: Callable[..., tuple[Sandbox, Mapping[str, Path]]],
 ) -> None:
     kept, files = node(signer_socket="signer/socket")
 
@@ -156,14 +156,14 @@ def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
 
 
 def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
-    node: Callable[..., tuple[Confinement, Mapping[str, Path]]],
+    node: Callable[..., tuple[Sandbox, Mapping[str, Path]]],
 ) -> None:
     kept, files = node()
 
     assert files["node/node.key"] in readable(kept, files.values())
 
 
-def reach_when_served(kit: Kit) -> Confinement:
+def reach_when_served(kit: Kit) -> Sandbox:
     """What the kit's processes keep, with the folders that its start makes."""
     reach = build_kit_profile(kit)
     make_workspace(kit, reach)

@@ -26,7 +26,7 @@ from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
 from collegium.system import privileges
 from collegium.system.privileges import (
-    UnsafePath,
+    UnsafePathError,
     as_owner_of,
     become_owner_of,
     find_owner,
@@ -37,7 +37,7 @@ from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
 from deploy.hub import backup, database_copy, folders
 from deploy.network import machine, node_setup, units
-from deploy.system import SystemRefuses, paths_line
+from deploy.system import SystemSetupError, render_paths_directive
 from orchestrator.cli import inputs
 from orchestrator.cli.client import open_hub
 from orchestrator.cli.main import app
@@ -159,20 +159,20 @@ NOBODYS_PATHS: dict[str, Callable[[Path], Path]] = {
 def test_root_becomes_the_user_who_controls_a_path_or_refuses_it(top: Path, case: str) -> None:
     path = USERS_PATHS[case](top)
     assert find_owner(path) == privileges.Account.lookup(USER.pw_uid)
-    with pytest.raises(UnsafePath):
+    with pytest.raises(UnsafePathError):
         require_root_only(path)
 
 
 @pytest.mark.parametrize("case", NOBODYS_PATHS)
 def test_a_path_that_no_single_user_controls_is_refused(top: Path, case: str) -> None:
-    with pytest.raises(UnsafePath):
+    with pytest.raises(UnsafePathError):
         find_owner(NOBODYS_PATHS[case](top))
 
 
 def test_group_write_access_counts_unless_the_group_is_the_owners_own(top: Path) -> None:
     require_root_only(with_mode(top / "roots", 0o775))
     os.chown(top / "roots", 0, OTHER.pw_gid)
-    with pytest.raises(UnsafePath):
+    with pytest.raises(UnsafePathError):
         require_root_only(top / "roots/file")
 
 
@@ -217,49 +217,52 @@ def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(top: Path, kit: st
     settings = write(top / "users/node.toml", f'server_kit = "{top / kit}"' + NODE + NETWORK, USER)
     with pytest.raises(SetupError) as refused:
         start.run_node(settings, [Part.SERVER], None)
-    assert isinstance(refused.value.__cause__, UnsafePath)
-    with pytest.raises(UnsafePath):
+    assert isinstance(refused.value.__cause__, UnsafePathError)
+    with pytest.raises(UnsafePathError):
         node_setup.renew(settings)
-    with pytest.raises(UnsafePath):
-        units.node_units(settings, top / kit, None)
+    with pytest.raises(UnsafePathError):
+        units.render_node_units(settings, top / kit, None)
 
 
 def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(top: Path) -> None:
     settings = write(top / "users/node.toml", user=USER)
     given, linked = make(top / "users/server", OTHER), link(top / "users/link", top / "roots")
     for kit, user in ((given, OTHER), (linked, USER)):
-        assert f"User={user.pw_name}\n" in units.node_units(settings, kit, None)["collegium-server.service"]
+        assert (
+            f"User={user.pw_name}\n"
+            in units.render_node_units(settings, kit, None)["collegium-server.service"]
+        )
 
 
 def test_root_serves_no_kit_with_another_users_file_in_it(top: Path) -> None:
     write(make(top / "roots/local") / "resources.json", user=USER)
-    with pytest.raises(UnsafePath):
+    with pytest.raises(UnsafePathError):
         become_owner_of(top / "roots")
 
 
 @pytest.mark.parametrize("character", ["\0", "\t", "\x0b"])
 def test_a_path_adds_no_directive_to_a_unit(character: str) -> None:
-    with pytest.raises(SystemRefuses):
-        paths_line("InaccessiblePaths", [Path(f"/x{character}ExecStartPre=+/bin/evil")])
+    with pytest.raises(SystemSetupError):
+        render_paths_directive("InaccessiblePaths", [Path(f"/x{character}ExecStartPre=+/bin/evil")])
 
 
 def test_giving_a_kit_away_changes_only_the_previous_owners_files(top: Path) -> None:
     kit = make(top / "users/kit", USER)
     own = [kit, write(kit / "key", user=USER), link(kit / "link", top / "secret")]
     hard_link(kit / "hard", top / "secret")
-    machine.give(top / "users", Path("kit"), OTHER.pw_name)
+    machine.chown_subfolder(top / "users", Path("kit"), OTHER.pw_name)
     assert {path.lstat().st_uid for path in own} == {OTHER.pw_uid}
     link(top / "users/federation", top)
     with pytest.raises(NotADirectoryError):
-        machine.give(top / "users", Path("federation/roots"), OTHER.pw_name)
+        machine.chown_subfolder(top / "users", Path("federation/roots"), OTHER.pw_name)
     assert (top / "secret").stat().st_uid == (top / "roots").stat().st_uid == 0
 
 
 def test_init_takes_no_folder_behind_a_users_link(top: Path) -> None:
     for folder in (link(top / "users/node", top / "roots"), link(top / "sticky/node", top / "roots")):
-        with pytest.raises(UnsafePath):
+        with pytest.raises(UnsafePathError):
             machine.make_folder(folder, USER.pw_name)
-        with pytest.raises(UnsafePath):
+        with pytest.raises(UnsafePathError):
             folders.make_folder(folder, 0o700, folders.User(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
     assert (top / "roots").stat().st_uid == 0
 
@@ -267,8 +270,8 @@ def test_init_takes_no_folder_behind_a_users_link(top: Path) -> None:
 @pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs the package acl")
 def test_a_user_cannot_have_roots_files_opened_to_the_site(top: Path) -> None:
     records = link(top / "users/records", with_mode(top / "roots", 0o700))
-    with pytest.raises(SystemRefuses):
-        machine.let_read(OTHER.pw_name, records, [])
+    with pytest.raises(SystemSetupError):
+        machine.grant_read_access(OTHER.pw_name, records, [])
     assert os.listxattr(top / "roots") == []
 
 
@@ -297,7 +300,7 @@ def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> Non
         database_url=f"sqlite:///{top}/users/hub.sqlite3",
     )
     with pytest.raises(PermissionError):
-        backup.save_keys(settings, config, top / "keys")
+        backup.back_up_keys(settings, config, top / "keys")
     link(make(top / "users" / digest[2:4], USER) / digest[2:], top / "secret")
     with pytest.raises(PermissionError):
         list(backup._read_as(user_of(settings), open_artifacts(settings), digest))
@@ -305,13 +308,13 @@ def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> Non
     with as_owner_of(top / "users"), closing(sqlite3.connect(top / "users/hub.sqlite3")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
     copy = with_mode(make(top / "backup"), 0o700) / "copy"
-    database_copy.save_database(settings, copy)
+    database_copy.dump_database(settings, copy)
     with closing(sqlite3.connect(copy)) as database:
         assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
     (top / "users/hub.sqlite3").unlink()
     link(top / "users/hub.sqlite3", copy)
     with pytest.raises(CommandError):
-        database_copy.save_database(settings, copy.with_name("second"))
+        database_copy.dump_database(settings, copy.with_name("second"))
 
 
 def test_root_sends_the_hub_no_secret_in_place_of_a_token(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -346,14 +349,14 @@ def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: 
     ):
         with pytest.raises(error) as refused:
             use()
-        assert isinstance(refused.value.__cause__, UnsafePath)
+        assert isinstance(refused.value.__cause__, UnsafePathError)
 
 
 def test_root_uses_no_path_through_another_process(top: Path) -> None:
     # Its owner can make it root's, by running a setuid program, after root has checked the path.
     with (
         subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, cwd=top / "roots", user=USER.pw_uid) as process,
-        pytest.raises(UnsafePath),
+        pytest.raises(UnsafePathError),
     ):
         privileges.require_delegated(Path(f"/proc/{process.pid}/cwd"), privileges.Account.lookup(USER.pw_uid))
     require_root_only(Path(f"/proc/self/root{top}/secret"))

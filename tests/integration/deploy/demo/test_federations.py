@@ -16,7 +16,7 @@ from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout
 from deploy.demo.supervisor import DaemonDied, Supervisor
 from deploy.demo.system import common_environment
-from deploy.network.node_setup import AUTHORITY, SERVER
+from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
 from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
@@ -63,10 +63,10 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     set_settings(
         layout.node_settings(NETWORK),
         **CONFIG,
-        authority_folder=str(AUTHORITY),
+        authority_folder=str(CA_FOLDER),
         network=network | {"sites": sites},
     )
-    supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER])
+    supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER_KIT])
     start_hospitals(supervisor, layout, Hosts(), [NETWORK], layout.folder / "models")
     assert list(supervisor.processes()) == ["east-server", *(f"east-{name}" for name in HOSPITALS)]
     supervisor.check()

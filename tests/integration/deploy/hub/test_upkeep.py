@@ -15,8 +15,8 @@ from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from deploy.hub import expiry_checks
 from deploy.hub import maintenance as service
-from deploy.hub.certificates import keep_authority
-from deploy.hub.maintenance import Upkeep
+from deploy.hub.certificates import ensure_ca
+from deploy.hub.maintenance import Maintenance
 from deploy.hub.superlink_nodes import Registration, SuperLinkNodes
 from orchestrator.common.clock import DAY_S, SystemClock
 from orchestrator.identity.tokens import TokenService
@@ -41,7 +41,7 @@ class Around:
     """None: the SuperLink does not answer."""
     keys: list[tuple[str, str]] = field(default_factory=list)
     rounds_of_gas: int = 1000
-    upkeep: Upkeep = field(init=False)
+    upkeep: Maintenance = field(init=False)
 
     def nodes(self, _home: Path) -> SuperLinkNodes | None:
         keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
@@ -51,13 +51,15 @@ class Around:
         """The balance, as the chain tells it."""
         return 7 * expiry_checks.ROUND_GAS * self.rounds_of_gas
 
-    def look(self) -> list[str]:
+    def run_due_checks(self) -> list[str]:
         """Look at everything; what /readyz warns of then."""
         rig = self.rig
         chain: Any = self
-        self.upkeep = upkeep = Upkeep(self.settings, rig.records, rig.clock, rig.artifacts, chain, RELAYER)
+        self.upkeep = upkeep = Maintenance(
+            self.settings, rig.records, rig.clock, rig.artifacts, chain, RELAYER
+        )
         rig.worker.reconciler = replace(rig.worker.reconciler, can_play=upkeep.may_request)
-        upkeep.look()
+        upkeep.run_due_checks()
         return list(rig.anonymous.get("/readyz").json()["warnings"])
 
 
@@ -72,7 +74,7 @@ def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
     )
     around = Around(Rig(tmp_path), settings)
     monkeypatch.setattr(expiry_checks, "gas_price_wei", lambda _chain: 7)
-    monkeypatch.setattr(service, "superlink_nodes", around.nodes)
+    monkeypatch.setattr(service, "fetch_superlink_nodes", around.nodes)
     monkeypatch.setattr(service, "register_node", lambda _home, *key: around.keys.append(key))
     monkeypatch.setattr(service, "unregister_node", lambda _home, place: around.keys.pop(place))
     yield around
@@ -85,7 +87,7 @@ def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
     rig, file, seen = around.rig, tmp_path / "token", []
     for days in (0, 44, 2):
         rig.clock.unix_s += days * DAY_S
-        around.look()
+        around.run_due_checks()
         seen.append(file.read_text().strip())
     assert seen[0] == seen[1] != seen[2]
     for token in seen:
@@ -99,11 +101,11 @@ def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
 def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Around, tmp_path: Path) -> None:
     rig, everybody, sound = around.rig, around.online, around.settings
     around.online = None
-    around.look()
+    around.run_due_checks()
     rig.start_task()
 
     def waits_for(words: str) -> None:
-        (warning,) = around.look()
+        (warning,) = around.run_due_checks()
         assert words in warning
         for _ in range(3):
             rig.clock.unix_s += 10
@@ -120,7 +122,7 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
     around.settings = sound.model_copy(update={"coordinator_token_file": tmp_path / "gone" / "token"})
     waits_for("token cannot be renewed")
     around.settings = sound
-    assert around.look() == []
+    assert around.run_due_checks() == []
     rig.worker.reconciler.run_once()
     rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
@@ -130,7 +132,7 @@ def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(arou
     rig.admit_networks()
     rig.execute_create_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
-    (warning,) = around.look()
+    (warning,) = around.run_due_checks()
     assert "0 have approved it" in warning
     found = rig.get("/v1/overview")
     assert "approvals" in [each["kind"] for each in found["decisions"]]
@@ -141,20 +143,20 @@ def test_what_ends_is_said_weeks_before(
     around: Around, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig, now_unix_s = around.rig, SystemClock().now_unix_s()
-    keep_authority(authority := tmp_path / "authority.pem")
+    ensure_ca(authority := tmp_path / "authority.pem")
     rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
     around.settings = around.settings.model_copy(update={"ca_file": authority, "artifact_quota_bytes": 2000})
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s, 29
-    assert [each[:26] for each in around.look()] == [
+    assert [each[:26] for each in around.run_due_checks()] == [
         "the room for artifacts may",
         "the relayer has gas for 29",
     ]
 
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
     token = TokenService(rig.records, rig.clock).issue("auditor", "lasts 90 days")
-    assert around.look() == []
+    assert around.run_due_checks() == []
     rig.clock.unix_s += 61 * DAY_S
-    certificate, tokens = around.look()
+    certificate, tokens = around.run_due_checks()
     assert certificate.startswith("the authority's certificate ends on")
     assert "tokens end within 30 days" in tokens
     assert caplog.messages.count(certificate) == 1
@@ -175,7 +177,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     rig.post("/v1/enrolments", statement(invite(rig)))
     rig.index_council()
     action = rig.post("/v1/enrolments/1/approval", {})["action"]
-    around.look()
+    around.run_due_checks()
     assert around.keys == []
     rig.sign_action(rig.get(f"/v1/governance-actions/{action}"))
     rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
@@ -185,21 +187,21 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
 
     with monkeypatch.context() as patch:
         patch.setattr(service, "register_node", refuse)
-        patch.setitem(service._EVERY_S, "nodes", 0)
-        assert around.look() == []
-        around.upkeep.look()
+        patch.setitem(service._INTERVALS_S, "nodes", 0)
+        assert around.run_due_checks() == []
+        around.upkeep.run_due_checks()
     assert sum("is not registered" in line for line in caplog.messages) == 1, "not again at once"
     for _ in range(2):
-        around.look()
+        around.run_due_checks()
     assert around.keys == [(ACCOUNT, FLOWER_KEY)]
 
 
 def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(around: Around) -> None:
     rig, (dismissed, other) = around.rig, (each.address for each in NETWORKS[:2])
     around.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
-    around.look()
+    around.run_due_checks()
     rig.start_task(rounds=1)
     rig.round_in("training")
     rig.execute_action(Dismiss(node=dismissed))
-    around.look()
+    around.run_due_checks()
     assert [node for node, _ in around.keys] == [other, RELAYER]

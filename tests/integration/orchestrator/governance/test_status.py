@@ -150,7 +150,7 @@ class Running:
     def now_unix_s(self) -> float:
         return self.rig.clock.unix_s
 
-    steady_s = now_unix_s
+    monotonic_s = now_unix_s
 
     def sleep(self, seconds: float) -> None:
         for _ in range(int(seconds / TURN_S)):

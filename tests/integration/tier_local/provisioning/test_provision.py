@@ -10,7 +10,7 @@ from typer import Typer
 from typer.testing import CliRunner
 
 from deploy.network import hospital_cli, node_cli
-from deploy.network.units import hospital_units
+from deploy.network.units import render_hospital_units
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
@@ -66,7 +66,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     assert data_of(command(hospital_cli.app, *init, authority)) == asked
     file = Path(asked["config"])
     at_home = HospitalSettings.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
-    assert "ProtectHome=read-only" in hospital_units(file, at_home)["collegium-hospital.service"]
+    assert "ProtectHome=read-only" in render_hospital_units(file, at_home)["collegium-hospital.service"]
     with pytest.raises(InvalidInputError, match="has no certificate yet"):
         prepare_kit(HospitalSettings.read(file), file)
 

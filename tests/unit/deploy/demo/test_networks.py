@@ -5,7 +5,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from collegium.system.settings_file import commented
+from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST
 from deploy.demo.hospitals import approve_at_all_hospitals, policy_file, write_policies
 from deploy.demo.hosts import Host, Hosts
@@ -54,7 +54,7 @@ def make_network(layout: Layout, inner: Inner) -> Network:
     )
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
     file = layout.node_settings("one")
-    file.write_text("[network]\n" + commented(Network, {"name": "one", **new["one"].network, **deployed}))
+    file.write_text("[network]\n" + render_toml(Network, {"name": "one", **new["one"].network, **deployed}))
     return Network.read(file)
 
 

@@ -6,40 +6,40 @@ from pathlib import Path
 import pytest
 
 from deploy.hub import certificates
-from deploy.hub.certificates import fault_of, keep_authority, keep_certificate, key_of
+from deploy.hub.certificates import ensure_ca, ensure_certificate, find_tls_problem, key_path
 
 
 def made(folder: Path, host: str = "hub.example.org") -> tuple[Path, Path, Path]:
     """Certificate, key and authority."""
     authority, certificate = folder / "authority.pem", folder / "hub.pem"
-    keep_authority(authority)
-    keep_certificate(certificate, (host,), authority)
-    return certificate, key_of(certificate), authority
+    ensure_ca(authority)
+    ensure_certificate(certificate, (host,), authority)
+    return certificate, key_path(certificate), authority
 
 
 @pytest.mark.parametrize("host", ["hub.example.org", "192.0.2.7", "2001:db8::7", "münster.example.org"])
 def test_it_is_known_by_its_name_and_its_authority(tmp_path: Path, host: str) -> None:
     certificate, key, authority = made(tmp_path, host)
-    assert fault_of(certificate, key, authority, host) is None
-    assert "mismatch" in str(fault_of(certificate, key, authority, "192.0.2.8"))
-    assert {file.stat().st_mode & 0o777 for file in (key, key_of(authority))} == {0o600}
+    assert find_tls_problem(certificate, key, authority, host) is None
+    assert "mismatch" in str(find_tls_problem(certificate, key, authority, "192.0.2.8"))
+    assert {file.stat().st_mode & 0o777 for file in (key, key_path(authority))} == {0o600}
 
 
 def test_another_key_and_another_authority_are_named(tmp_path: Path) -> None:
     certificate, key, authority = made(tmp_path / "one")
     _, other_key, other_authority = made(tmp_path / "other")
-    assert "is not the key" in str(fault_of(certificate, other_key, authority, "hub.example.org"))
-    assert "ca_file" in str(fault_of(certificate, key, other_authority, "hub.example.org"))
+    assert "is not the key" in str(find_tls_problem(certificate, other_key, authority, "hub.example.org"))
+    assert "ca_file" in str(find_tls_problem(certificate, key, other_authority, "hub.example.org"))
 
 
 def test_it_is_made_again_only_for_another_name_or_near_its_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(certificates, "_SHOWN", timedelta(days=29))
+        patch.setattr(certificates, "_PUBLIC_LIFETIME", timedelta(days=29))
         certificate, _, authority = made(tmp_path)
     answers = [
-        keep_certificate(certificate, (host,), authority) for host in ("hub.example.org",) * 2 + ("b",)
+        ensure_certificate(certificate, (host,), authority) for host in ("hub.example.org",) * 2 + ("b",)
     ]
     assert answers == [True, False, True]
 
@@ -47,4 +47,4 @@ def test_it_is_made_again_only_for_another_name_or_near_its_end(
 def test_one_of_another_making_is_never_replaced(tmp_path: Path) -> None:
     certificate, _, _ = made(tmp_path / "bought")
     *_, authority = made(tmp_path / "own")
-    assert not keep_certificate(certificate, ("another.example.org",), authority)
+    assert not ensure_certificate(certificate, ("another.example.org",), authority)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from contracts.errors import ProtocolError
-from deploy.hub.settings_file import first_settings, settings_page, settings_text
-from deploy.hub.units import units
+from deploy.hub.settings_file import initial_settings, render_settings_file, render_settings_page
+from deploy.hub.units import render_units
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings, SettingsError, load_settings, settings_of
@@ -60,7 +60,7 @@ def test_a_mistake_is_named(config: Path, text: str | None, words: str) -> None:
 
 
 def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) -> None:
-    text = settings_text(first_settings(config, {}))
+    text = render_settings_file(initial_settings(config, {}))
     assert re.findall(r"^# .*\n#?(\w+) = ", text, re.MULTILINE) == list(Settings.model_fields)
     config.write_text(text)
     as_written = load_settings()
@@ -69,13 +69,13 @@ def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) ->
 
 
 def test_the_page_is_what_the_code_says() -> None:
-    assert (REPOSITORY / "docs" / "settings.md").read_text() == settings_page(), "make tables"
+    assert (REPOSITORY / "docs" / "settings.md").read_text() == render_settings_page(), "make tables"
 
 
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
-    values = first_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
+    values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
-    for file, text in units(settings_of(values, DEFAULT_FILE), DEFAULT_FILE).items():
+    for file, text in render_units(settings_of(values, DEFAULT_FILE), DEFAULT_FILE).items():
         files.append(tmp_path / file.name)
         files[-1].write_bytes(text)
     verified = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True)

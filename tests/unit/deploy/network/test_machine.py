@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from deploy.network import machine
-from deploy.network.machine import Failure, by_owner_of
-from deploy.network.node_setup import Made
+from deploy.network.machine import Failure, run_as_owner
+from deploy.network.node_setup import NodeSummary
 from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
 
 HOSPITAL = HospitalSettings(
     name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records")
 )
-MADE = Made("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
+MADE = NodeSummary("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
 
 
 @pytest.fixture(autouse=True)
@@ -31,11 +31,11 @@ def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
         (tuple[bytes, str], (bytes(range(256)), "text")),
         (datetime, datetime(2027, 1, 1, tzinfo=UTC)),
         (HospitalSettings, HOSPITAL),
-        (Made, MADE),
+        (NodeSummary, MADE),
     ],
 )
 def test_a_result_comes_back(tmp_path: Path, kind: Any, result: object) -> None:
-    assert by_owner_of(tmp_path, kind, lambda: result) == result
+    assert run_as_owner(tmp_path, kind, lambda: result) == result
 
 
 def test_a_failure_comes_back(tmp_path: Path) -> None:
@@ -43,7 +43,7 @@ def test_a_failure_comes_back(tmp_path: Path) -> None:
         raise InvalidInputError("no such hospital")
 
     with pytest.raises(Failure, match="no such hospital") as failed:
-        by_owner_of(tmp_path, type(None), work)
+        run_as_owner(tmp_path, type(None), work)
     assert failed.value.exit_code is ExitCode.BAD_INPUT
 
 
@@ -53,5 +53,5 @@ def test_no_result_runs_code_at_root(tmp_path: Path) -> None:
             return os.mkdir, (tmp_path / "ran",)
 
     with pytest.raises(Failure, match="broke off"):
-        by_owner_of(tmp_path, object, Hostile)
+        run_as_owner(tmp_path, object, Hostile)
     assert not (tmp_path / "ran").exists()

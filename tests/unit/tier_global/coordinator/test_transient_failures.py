@@ -253,8 +253,8 @@ def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.Monke
             now_unix_s = sim.clock.now_unix_s()
             return now_unix_s + 3600 * (now_unix_s < until_unix_s)
 
-        def steady_s(self) -> float:
-            return sim.clock.steady_s()
+        def monotonic_s(self) -> float:
+            return sim.clock.monotonic_s()
 
         def sleep(self, seconds: float) -> None:
             sim.clock.sleep(seconds)
@@ -278,7 +278,7 @@ def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) 
     checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
     with pytest.raises(NodeRefusal, match="still in phase"):
         checks.await_phase(RevealRequest(task=TASK, round=ROUND), Stage.REVEAL)
-    assert clock.steady_s() < HOLD_S + 1
+    assert clock.monotonic_s() < HOLD_S + 1
 
 
 def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:

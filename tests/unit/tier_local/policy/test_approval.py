@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from collegium.system.files import partial
+from collegium.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from deploy.network.hospital_cli import app
@@ -190,7 +190,7 @@ def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSe
 
 def test_offers_are_bounded(hospital: HospitalSettings) -> None:
     store_offered_task(hospital.state_folder, SPEC)
-    partial(hospital.state_folder / OFFERED_TASKS_FOLDER / "killed").touch()
+    partial_path(hospital.state_folder / OFFERED_TASKS_FOLDER / "killed").touch()
     for seed in range(2 * MAX_OFFERED_TASKS):
         store_offered_task(hospital.state_folder, last := make_spec(training=TRAINING | {"seed": seed}))
     assert len(list((hospital.state_folder / OFFERED_TASKS_FOLDER).iterdir())) == MAX_OFFERED_TASKS

@@ -52,7 +52,7 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
     said = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
     rounds = [(each["round"], each["use"], each["records"]) for each in said["rounds"]]
     assert rounds == [(1, "evaluate", 1), (2, "train", 1), (3, "train", 2)]
-    assert said["tell_the_network"] == [
+    assert said["network_commands"] == [
         f"collegium node withdraw --task {hospital.spec.digest} --round {SECOND_PARENT} --records 2"
     ]
     assert (

@@ -6,7 +6,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from collegium.system.files import partial
+from collegium.system.files import partial_path
 from contracts.adapter.manifest import Tensors
 from tests.support.local_policies import FLOOR, MANIFEST, Hospital, make_spec, make_tensors
 from tier_local.errors import JobFailedError
@@ -106,7 +106,7 @@ def test_an_update_that_was_stored_but_not_logged_is_charged_at_the_retry(
 def test_stored_updates_are_bounded_and_a_forgotten_one_is_charged_again(hospital: Hospital) -> None:
     first = reply(hospital)
     folder = hospital.state / UPDATES_FOLDER
-    partial(folder / "killed").touch()
+    partial_path(folder / "killed").touch()
     for round_number in range(2, 2 + 3 * MAX_STORED_UPDATES):
         reply(hospital, round_number=round_number)
     assert len(list(folder.iterdir())) == MAX_STORED_UPDATES
