@@ -50,19 +50,19 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Answer with one JSON e
 
 
 @dataclass(frozen=True)
-class Answer:
+class CommandResult:
     """What a command has to say: facts for programs, one sentence for people."""
 
     data: Mapping[str, Any]
-    words: str
+    text: str
 
 
 Item = TypeVar("Item", bound="Answered")
 Parameters = ParamSpec("Parameters")
 
 
-def answering(command: Callable[..., Answer]) -> Callable[..., None]:
-    """Make a function that gives an ``Answer`` a command, which also takes ``--json``.
+def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]:
+    """Make a function that gives an ``CommandResult`` a command, which also takes ``--json``.
 
     A parameter ``Annotated[Thing, make]`` gets what the function ``make`` gives; in its place, the command
     line has the options of ``make``.
@@ -87,7 +87,7 @@ def answering(command: Callable[..., Answer]) -> Callable[..., None]:
             _fail(error, as_json)
         except ProtocolError as error:
             _fail(bad_input(str(error), error.code), as_json)
-        say(answer.words)
+        print_status(answer.words)
         if as_json:
             typer.echo(json.dumps({"ok": True, "data": answer.data}))
 
@@ -101,15 +101,15 @@ def _call(function: Callable[..., Any], given: Mapping[str, object]) -> Any:
     return function(**{name: given[name] for name in signature(function).parameters})
 
 
-class Commands(typer.Typer):
+class CommandGroup(typer.Typer):
     """A group of commands."""
 
-    def answering(self, name: str) -> Callable[[Callable[..., Answer]], object]:
-        """A decorator that adds a command as ``answering`` makes it."""
-        return lambda command: self.command(name)(answering(command))
+    def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:
+        """A decorator that adds a command as ``result_command`` makes it."""
+        return lambda command: self.command(name)(result_command(command))
 
 
-def reporting(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
+def exit_on_error(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
     """Make a function that runs until it is stopped a command."""
 
     @wraps(command)
@@ -122,14 +122,14 @@ def reporting(command: Callable[Parameters, None]) -> Callable[Parameters, None]
     return run
 
 
-def listed(answers: Iterable[Item], line: Callable[[Item], str], if_none: str) -> Answer:
+def list_result(answers: Iterable[Item], line: Callable[[Item], str], if_none: str) -> CommandResult:
     """The hub's answers, a line each; in the envelope amounts are decimal strings, as in the API."""
     found = list(answers)
     items = [answer.model_dump(mode="json") for answer in found]
-    return Answer({"items": items}, "\n".join(map(line, found)) or if_none)
+    return CommandResult({"items": items}, "\n".join(map(line, found)) or if_none)
 
 
-def say(words: str) -> None:
+def print_status(words: str) -> None:
     """Tell people something."""
     typer.echo(words, err=True)
 

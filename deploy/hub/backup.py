@@ -23,7 +23,7 @@ from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
-from orchestrator.cli.users import User, acting_as, user_of
+from orchestrator.cli.users import SystemUser, acting_as, find_service_user
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
@@ -73,7 +73,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
         time_unix_s, database = int(time.time()), folder / dump_file_name(settings)
         # The database first: an artifact is stored before anything names it.
         dump_database(settings, database)
-        hub, copies, saved, damaged = user_of(settings), open_backup_artifacts(folder), [], []
+        hub, copies, saved, damaged = find_service_user(settings), open_backup_artifacts(folder), [], []
         with acting_as(hub):
             store = open_artifacts(settings)
             digests = list(store.untouched_since(_FAR_FUTURE_UNIX_S)) if with_artifacts else []
@@ -94,7 +94,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
     return backup
 
 
-def _read_as(user: User | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
+def _read_as(user: SystemUser | None, store: ArtifactStore, digest: str) -> Iterator[bytes]:
     """Yield an artifact's chunks, each read as ``user``; the caller writes them as root."""
     with acting_as(user):
         chunks = store.chunks(digest)
@@ -106,9 +106,9 @@ def _read_as(user: User | None, store: ArtifactStore, digest: str) -> Iterator[b
         yield chunk
 
 
-def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, User | None]]:
+def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, SystemUser | None]]:
     """By their names in a backup: the files that cannot be made again, each with its mode and owner."""
-    hub = user_of(settings)
+    hub = find_service_user(settings)
     files = {
         "relayer": (settings.relayer_key_file, PRIVATE_MODE, hub),
         "webhooks": (settings.webhook_key_file, PRIVATE_MODE, hub),

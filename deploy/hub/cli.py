@@ -9,26 +9,28 @@ from typing import Annotated
 import typer
 
 from collegium.cli.output import (
-    Answer,
     CommandError,
-    Commands,
+    CommandGroup,
+    CommandResult,
     ExitCode,
     JsonOption,
     bad_input,
-    reporting,
-    say,
+    exit_on_error,
+    print_status,
 )
 from collegium.system.checks import all_pass, format_checks
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.errors import translate_errors
 from deploy.hub.parts import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
 from deploy.hub.units import TARGET
-from orchestrator.cli.inputs import deployment_in
-from orchestrator.cli.server import ConfigOption, record_here, require_schema, settings_or_error
+from orchestrator.cli.inputs import read_deployment_file
+from orchestrator.cli.server import ConfigOption, audit_local_operation, load_hub_settings, require_schema
 from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
-app = Commands(no_args_is_help=True, add_completion=False, help="The hub on this machine (docs/deploy.md).")
+app = CommandGroup(
+    no_args_is_help=True, add_completion=False, help="The hub on this machine (docs/deploy.md)."
+)
 
 _NEW, _CONTRACTS = "A new hub", "Its contracts"
 
@@ -41,7 +43,7 @@ def _contract_option(help: str, minimum: int | None = None, maximum: int | None 
     return typer.Option(help=help, min=minimum, max=maximum, rich_help_panel=_CONTRACTS)
 
 
-@app.answering("init")
+@app.result_command("init")
 @translate_errors()
 def init(
     public_url: Annotated[
@@ -71,7 +73,7 @@ def init(
         str | None, _contract_option("The address of your own IRandomness; else seeds are block hashes.")
     ] = None,
     _config: ConfigOption = None,
-) -> Answer:
+) -> CommandResult:
     """Make all that a hub needs and lacks. Run again, it goes on where it ended."""
     from deploy.hub.init import initialise, validate_plan
 
@@ -109,12 +111,14 @@ def init(
     overrides |= {name: url for name, url in urls.items() if url is not None}
     config = _target_config()
     created = _report_steps(
-        initialise(config, overrides, plan, deployment_in(deployment) if deployment else None)
+        initialise(config, overrides, plan, read_deployment_file(deployment) if deployment else None)
     )
     there = "" if config == DEFAULT_FILE else f" --config '{config}'"
     by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
     words = f"Next: `collegium hub doctor{there}`, then {by_systemd}`collegium hub start{there}`"
-    return Answer({"config": str(config), "made": created}, words if created else f"all was there. {words}")
+    return CommandResult(
+        {"config": str(config), "made": created}, words if created else f"all was there. {words}"
+    )
 
 
 @app.command()
@@ -130,7 +134,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
         found = iter([failed("settings", str(error))])
     checks = []
     for check in found:
-        say(format_checks([check]))
+        print_status(format_checks([check]))
         checks.append(check)
     if as_json:
         typer.echo(json.dumps({"ok": all_pass(checks), "data": {"checks": [c.model_dump() for c in checks]}}))
@@ -138,7 +142,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 
 
 @app.command()
-@reporting
+@exit_on_error
 @translate_errors()
 def start(
     only: Annotated[
@@ -150,13 +154,13 @@ def start(
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
-    from orchestrator.cli.server import require_no_restore, require_strength
-    from orchestrator.cli.users import acting_as, user_of
+    from orchestrator.cli.server import require_hardened_settings, require_no_restore
+    from orchestrator.cli.users import acting_as, find_service_user
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
         # In a container these two are not given hub.toml, and the environment says all that they need.
-        exec_component(only, settings_or_error())
+        exec_component(only, load_hub_settings())
     settings, config = _load_hub()
     os.environ["COLLEGIUM_CONFIG"] = str(config)
     if only is not None:
@@ -164,8 +168,8 @@ def start(
     # What no second start mends.
     require_no_restore(settings)
     find_nginx()
-    with acting_as(user_of(settings)):
-        require_strength(settings)
+    with acting_as(find_service_user(settings)):
+        require_hardened_settings(settings)
         require_schema(settings)
         settings.deployment()
     for component, address in listen_addresses(settings).items():
@@ -180,16 +184,16 @@ def start(
     )
 
 
-@app.answering("backup")
+@app.result_command("backup")
 @translate_errors()
 def backup(
     out: Annotated[Path | None, typer.Option(help="A new folder for database and artifacts.")] = None,
     keys_out: Annotated[Path | None, typer.Option(help="A new folder for keys and hub.toml.")] = None,
     _config: ConfigOption = None,
-) -> Answer:
+) -> CommandResult:
     """Save the hub, while it runs. Keep the keys elsewhere than the data."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
-    from orchestrator.cli.users import acting_as, user_of
+    from orchestrator.cli.users import acting_as, find_service_user
 
     settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]
@@ -206,16 +210,16 @@ def backup(
         lines.append(
             f"the keys and hub.toml are in {keys_out}, not encrypted: keep them where nobody reads them"
         )
-    with acting_as(user_of(settings)):
-        record_here(settings, "backup_keys" if keys_out else "backup")
+    with acting_as(find_service_user(settings)):
+        audit_local_operation(settings, "backup_keys" if keys_out else "backup")
     if saved is not None and saved.damaged:
         lines.append(f"but {', '.join(saved.damaged)} are damaged at the hub: take them from an older backup")
         raise CommandError("; ".join(lines), code="damaged_artifacts")
     facts = {"out": out and str(out), "keys_out": keys_out and str(keys_out)}
-    return Answer(facts | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
+    return CommandResult(facts | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
 
 
-@app.answering("restore")
+@app.result_command("restore")
 @translate_errors()
 def restore(
     folder: Annotated[Path, typer.Argument(help="What `backup --out` made.")],
@@ -224,25 +228,27 @@ def restore(
     ] = None,
     replace: Annotated[bool, typer.Option("--replace", help="Throw away what the database holds.")] = False,
     _config: ConfigOption = None,
-) -> Answer:
+) -> CommandResult:
     """Make a hub that does not run what a backup says. It catches up with the chain when it is started."""
     from deploy.hub.restore import restore as run
 
     created = _report_steps(run(_target_config(), folder.absolute(), keys, may_replace=replace))
-    return Answer({"made": created}, "Next: `collegium hub doctor`, start the hub, and give out new tokens")
+    return CommandResult(
+        {"made": created}, "Next: `collegium hub doctor`, start the hub, and give out new tokens"
+    )
 
 
-@app.answering("upgrade")
+@app.result_command("upgrade")
 @translate_errors()
 def upgrade(
     backup_out: Annotated[Path | None, typer.Option(help="A new folder; else one in state_folder.")] = None,
     _config: ConfigOption = None,
-) -> Answer:
+) -> CommandResult:
     """After another version was installed: save the database, migrate it, and make the files anew."""
     from deploy.hub.upgrade import upgrade as run
 
     created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute()))
-    return Answer(
+    return CommandResult(
         {"made": created}, "Next: `systemctl daemon-reload` where systemd runs the hub, and start it again"
     )
 
@@ -253,7 +259,7 @@ def _load_hub() -> tuple[Settings, Path]:
         raise bad_input(
             f"there is no {DEFAULT_FILE}: run `collegium hub init`, or name one with --config", "no_hub"
         )
-    return settings_or_error(), config
+    return load_hub_settings(), config
 
 
 def _target_config() -> Path:
@@ -267,6 +273,6 @@ def _target_config() -> Path:
 def _report_steps(created: Iterable[str]) -> list[str]:
     lines = []
     for line in created:
-        say(f"made {line}")
+        print_status(f"made {line}")
         lines.append(line)
     return lines

@@ -14,7 +14,7 @@ from sqlalchemy import MetaData, make_url
 from collegium.cli.output import CommandError
 from collegium.system.files import atomic_writer
 from deploy.hub.folders import sqlite_file
-from orchestrator.cli.users import acting_as, become, user_of
+from orchestrator.cli.users import acting_as, become, find_service_user
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings
 
@@ -36,7 +36,7 @@ def dump_database(settings: Settings, dump: Path) -> None:
         with closing(sqlite3.connect(dump)) as target:
             # The hub's user fills the open copy, and could not create a journal in root's folder.
             target.execute("PRAGMA journal_mode = OFF")
-            with acting_as(user_of(settings)), closing(sqlite3.connect(file)) as source:
+            with acting_as(find_service_user(settings)), closing(sqlite3.connect(file)) as source:
                 source.backup(target)
             # One file, which is whole by itself.
             target.execute("PRAGMA journal_mode = DELETE")
@@ -55,7 +55,7 @@ def restore_database(settings: Settings, dump: Path) -> None:
                 settings, "pg_restore", "--single-transaction", "--no-owner", "--no-acl", stdin=source
             )
             return
-        with acting_as(user_of(settings)), atomic_writer(file, is_private=True) as target:
+        with acting_as(find_service_user(settings)), atomic_writer(file, is_private=True) as target:
             shutil.copyfileobj(source, target)
             for suffix in ("-wal", "-shm"):
                 file.with_name(file.name + suffix).unlink(missing_ok=True)
@@ -65,7 +65,7 @@ def _drop_tables(settings: Settings) -> None:
     """Also those of a later version, which the copy does not know."""
     engine, tables = open_engine(settings.database_url, is_patient=True), MetaData()
     try:
-        with acting_as(user_of(settings)), engine.begin() as connection:
+        with acting_as(find_service_user(settings)), engine.begin() as connection:
             tables.reflect(connection)
             tables.drop_all(connection)
     finally:
@@ -87,7 +87,7 @@ def _run_postgresql_tool(
     result = subprocess.run(
         [program, *options, "--no-password", f"--dbname={address}"],
         env=None if url.password is None else os.environ | {"PGPASSWORD": url.password},
-        preexec_fn=partial(become, user_of(settings)),
+        preexec_fn=partial(become, find_service_user(settings)),
         stdin=stdin or subprocess.DEVNULL,
         stdout=stdout or subprocess.DEVNULL,
         stderr=subprocess.PIPE,

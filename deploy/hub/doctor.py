@@ -38,7 +38,7 @@ from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import render_units
 from orchestrator.cli.server import require_no_restore, require_schema
-from orchestrator.cli.users import PROXY, SUPERLINK, acting_as, become, user_of
+from orchestrator.cli.users import PROXY, SUPERLINK, acting_as, become, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files
@@ -85,7 +85,11 @@ def run_checks(settings: Settings, config: Path) -> Checks:
 
 def is_worker_running(settings: Settings) -> bool:
     """Whether a worker holds the lease. Raises RecordsUnavailable."""
-    with acting_as(user_of(settings)), closing(open_database(settings)) as records, records.read() as unit:
+    with (
+        acting_as(find_service_user(settings)),
+        closing(open_database(settings)) as records,
+        records.read() as unit,
+    ):
         lease = unit.get(Lease, ONLY_ROW)
         return lease is not None and lease.expires_unix_s > time.time()
 
@@ -93,7 +97,7 @@ def is_worker_running(settings: Settings) -> bool:
 def _check_settings(settings: Settings, config: Path) -> Checks:
     require_no_restore(settings)
     steps.public_host(settings)
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         config.open("rb").close()
         settings.app_options()
         settings.proxies()
@@ -130,7 +134,7 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
 
 
 def _check_database(settings: Settings) -> Checks:
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         require_schema(settings)
         with closing(open_database(settings)) as records:
             with records.write() as unit:
@@ -151,7 +155,7 @@ def _check_database(settings: Settings) -> Checks:
 def _check_artifacts(settings: Settings) -> Checks:
     data, where = secrets.token_bytes(1 << 10), settings.artifact_bucket_url or settings.artifact_folder
     digest, database = sha256_digest(data), sqlite_file(settings)
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         store = open_artifacts(settings)
         store.put(digest, [data])
         is_same = store.read(digest, len(data)) == data
@@ -167,7 +171,7 @@ def _check_artifacts(settings: Settings) -> Checks:
 
 
 def _check_chain(settings: Settings) -> Checks:
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         yield from check_chain(settings)
 
 
@@ -177,7 +181,7 @@ def _check_certificates(settings: Settings, config: Path) -> Checks:
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     by_init = "`collegium hub init` makes a new one; then start the hub again"
     renewal = by_init if steps.has_own_ca(settings, config) else "replace it, and start the proxy again"
-    superlink = user_of(settings, SUPERLINK)
+    superlink = find_service_user(settings, SUPERLINK)
     for name, file, its_key, reader, ca_file, host, remedy in (
         ("certificate", certificate, key, None, settings.ca_file, steps.public_host(settings), renewal),
         (
@@ -211,7 +215,7 @@ def _check_validity(name: str, file: Path, remedy: str) -> Check:
 def _check_proxy(settings: Settings) -> Checks:
     with tempfile.TemporaryDirectory() as folder:
         ProxySettings.from_settings(settings).check(Path(folder) / "nginx.conf")
-    with acting_as(user_of(settings, PROXY)):
+    with acting_as(find_service_user(settings, PROXY)):
         passes = os.access(superlink_folder(settings), os.X_OK, effective_ids=True)
     if passes:
         yield ok("proxy", "nginx takes its file")
@@ -223,7 +227,7 @@ def _check_proxy(settings: Settings) -> Checks:
 def _check_coordinator(settings: Settings) -> Checks:
     token = require_setting(settings.coordinator_token_file, "coordinator_token_file")
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
-    with acting_as(user_of(settings)), closing(open_database(settings)) as records:
+    with acting_as(find_service_user(settings)), closing(open_database(settings)) as records:
         # What the worker would do first.
         TokenService(records, SystemClock()).keep_coordinator(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
@@ -237,7 +241,7 @@ def _check_coordinator(settings: Settings) -> Checks:
     result = subprocess.run(
         [sys.executable, "-P", "-c", _AS_COORDINATOR, superlink_folder(settings), *read],
         env=superlink_environment(settings),
-        preexec_fn=partial(become, user_of(settings, SUPERLINK)),
+        preexec_fn=partial(become, find_service_user(settings, SUPERLINK)),
         capture_output=True,
         text=True,
         timeout=_TIMEOUT_S,
@@ -279,7 +283,7 @@ def _check_running_hub(settings: Settings) -> Checks:
 def _check_through_proxy(settings: Settings) -> Checks:
     host, port = settings.proxy_address
     name, trust = steps.public_host(settings), ssl.create_default_context(cafile=settings.ca_file)
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         token = require_setting(settings.coordinator_token_file, "coordinator_token_file").read_text().strip()
     with httpx.Client(verify=trust, trust_env=False, timeout=_HTTP_TIMEOUT_S) as client:
 

@@ -10,7 +10,7 @@ from collegium.system.privileges import UnsafePathError
 from contracts.errors import ProtocolError
 from deploy.system import SystemSetupError
 from orchestrator.chain.ports import ChainError, ContractRevertError
-from orchestrator.cli.server import database_in_words
+from orchestrator.cli.server import translate_database_errors
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.settings import SettingsError
 
@@ -19,7 +19,7 @@ from orchestrator.settings import SettingsError
 def translate_errors() -> Iterator[None]:
     """Turn what goes wrong on a hub's machine into a CommandError."""
     try:
-        with database_in_words():
+        with translate_database_errors():
             yield
     except SystemSetupError as error:
         raise CommandError(str(error)) from error

@@ -9,7 +9,7 @@ from sqlalchemy import make_url
 from collegium.cli.output import bad_input
 from collegium.system.files import atomic_writer
 from collegium.system.privileges import open_folder, require_root_only, resolve_folder
-from orchestrator.cli.users import SUPERLINK, User, acting_as, user_of
+from orchestrator.cli.users import SUPERLINK, SystemUser, acting_as, find_service_user
 from orchestrator.settings import Settings
 
 PUBLIC_MODE, PRIVATE_MODE = 0o644, 0o600
@@ -56,7 +56,7 @@ def writable_folders(settings: Settings) -> list[Path]:
 
 def make_folders(settings: Settings) -> None:
     """Make those that are missing. Raises OSError, CommandError."""
-    hub, superlink = user_of(settings), user_of(settings, SUPERLINK)
+    hub, superlink = find_service_user(settings), find_service_user(settings, SUPERLINK)
     make_folder(settings.state_folder, 0o755)
     make_folder(proxy_folder(settings), 0o755)
     # The proxy looks there who is a registered node.
@@ -67,7 +67,7 @@ def make_folders(settings: Settings) -> None:
     coordinator = require_setting(settings.coordinator_token_file, "coordinator_token_file").parent
     if hub is not None and superlink is not None:
         # What the worker writes there gets the SuperLink's group.
-        make_folder(coordinator, 0o2750, User(hub.name, hub.uid, superlink.gid))
+        make_folder(coordinator, 0o2750, SystemUser(hub.name, hub.uid, superlink.gid))
     keys = (
         file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
     )
@@ -76,7 +76,7 @@ def make_folders(settings: Settings) -> None:
             make_folder(folder, 0o700, hub)
 
 
-def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
+def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> None:
     """Make a folder, or take an empty one; one with something in it is left as it is.
 
     Raises:
@@ -97,7 +97,7 @@ def make_folder(folder: Path, mode: int, owner: User | None = None) -> None:
                 os.fchmod(descriptor, mode)
 
 
-def install_file(file: Path, data: bytes, mode: int, owner: User | None = None) -> None:
+def install_file(file: Path, data: bytes, mode: int, owner: SystemUser | None = None) -> None:
     """Write a file in one step, with its rights.
 
     Raises:
@@ -115,6 +115,6 @@ def install_file(file: Path, data: bytes, mode: int, owner: User | None = None) 
             new.write(data)
 
 
-def _user_if_owner(folder: Path, user: User | None) -> User | None:
+def _user_if_owner(folder: Path, user: SystemUser | None) -> SystemUser | None:
     """Return the user if the folder is theirs: root then works in it with their privileges."""
     return user if user is not None and folder.exists() and folder.stat().st_uid == user.uid else None

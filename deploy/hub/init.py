@@ -17,8 +17,8 @@ from deploy.hub.chain import DeploymentPlan
 from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
 from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_settings_file
 from deploy.system import lock_setup_folder
-from orchestrator.cli.inputs import address_in
-from orchestrator.cli.server import require_no_restore, trusting
+from orchestrator.cli.inputs import parse_address
+from orchestrator.cli.server import require_no_restore, trust_ca_file
 from orchestrator.hardening import weaknesses
 from orchestrator.settings import Settings, settings_of
 
@@ -44,7 +44,7 @@ def initialise(
     else:
         overrides = overrides | {name: _prompt_setting(name) for name in _PROMPTS if name not in overrides}
         values = initial_settings(config, overrides)
-    settings = trusting(settings_of(values, config))
+    settings = trust_ca_file(settings_of(values, config))
     _require_usable(settings, config, is_new=not config.exists())
     if settings.deployment_file.exists():
         if existing is not None and existing != settings.deployment():
@@ -82,7 +82,7 @@ def initialise(
 
 def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
     """It, with its addresses in their usual spelling. Raises CommandError."""
-    members = tuple(map(address_in, plan.members))
+    members = tuple(map(parse_address, plan.members))
     if not plan.threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
         raise bad_input(f"name --threshold members or more, each once, at most {MAX_MEMBERS}", "bad_council")
     payers = [each for each in (plan.token, plan.test_token_holder) if each]
@@ -91,7 +91,7 @@ def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
     others = plan.model_dump(
         include={"helper", "token", "test_token_holder", "randomness"}, exclude_none=True
     )
-    return plan.model_copy(update={"members": members} | {key: address_in(others[key]) for key in others})
+    return plan.model_copy(update={"members": members} | {key: parse_address(others[key]) for key in others})
 
 
 @contextmanager

@@ -51,7 +51,7 @@ def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
 def exec_component(component: Component, settings: Settings) -> NoReturn:
     """Replace this process by a part, as that part's user. Raises OSError, CommandError."""
     require_no_restore(settings)
-    user = users.user_of(settings, component.user_suffix)
+    user = users.find_service_user(settings, component.user_suffix)
     if component is Component.PROXY:
         # nginx itself gives root up, when it has its port and the certificate's key.
         proxy = ProxySettings.from_settings(settings)

@@ -16,7 +16,7 @@ from deploy.hub.folders import (
     registered_nodes_folder,
     require_setting,
 )
-from orchestrator.cli.users import PROXY, user_of
+from orchestrator.cli.users import PROXY, find_service_user
 from orchestrator.settings import Settings
 
 TEMPLATE = Path(__file__).parents[1] / "proxy" / "nginx.conf.template"
@@ -51,7 +51,7 @@ class ProxySettings:
     @classmethod
     def from_settings(cls, settings: Settings) -> "ProxySettings":
         """Those of a hub. Raises CommandError."""
-        host, port, user = settings.proxy_host, settings.proxy_address[1], user_of(settings, PROXY)
+        host, port, user = settings.proxy_host, settings.proxy_address[1], find_service_user(settings, PROXY)
         listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return cls(
             proxy_folder=proxy_folder(settings),

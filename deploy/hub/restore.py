@@ -27,8 +27,8 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
-from orchestrator.cli.server import restore_marker, trusting
-from orchestrator.cli.users import acting_as, user_of
+from orchestrator.cli.server import restore_marker, trust_ca_file
+from orchestrator.cli.users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database
@@ -59,7 +59,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
     if keys is None and not config.exists():
         raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
     source = config if keys is None or config.exists() else keys / "hub.toml"
-    settings = trusting(settings_of(read_values(source, Settings.model_fields), config))
+    settings = trust_ca_file(settings_of(read_values(source, Settings.model_fields), config))
     _require_compatible(settings, backup)
     with lock_hub(config):
         yield from steps.write_settings(config, source.read_bytes(), settings)
@@ -68,7 +68,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
             if keys is not None and (keys / name).exists() and not file.exists():
                 install_file(file, (keys / name).read_bytes(), mode, owner)
                 yield f"from the backup of the keys: {file}"
-        with acting_as(user_of(settings)):
+        with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
         chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
         require_stopped(settings)
@@ -80,7 +80,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         install_file(restore_marker(settings), f"{folder}\n".encode(), PUBLIC_MODE)
         install_file(settings.deployment_file, backup.deployment.to_json(), PUBLIC_MODE)
         restore_database(settings, folder / backup.database)
-        with acting_as(user_of(settings)):
+        with acting_as(find_service_user(settings)):
             migrate(settings.database_url)
             report = _revoke_credentials(settings)
             gap = _resume_audit_log(settings, backup, relayer)
@@ -129,7 +129,7 @@ def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
 
 def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) -> steps.Progress:
     """Add those of the backup; newer ones that are there stay."""
-    copies, user = open_backup_artifacts(folder), user_of(settings)
+    copies, user = open_backup_artifacts(folder), find_service_user(settings)
     with acting_as(user):
         store = open_artifacts(settings)
     for digest in backup.artifacts:

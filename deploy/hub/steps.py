@@ -21,8 +21,8 @@ from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units
 from deploy.system import ensure_system_user
 from orchestrator.audit.service import AuditedRecords
-from orchestrator.cli.server import record_here, require_schema
-from orchestrator.cli.users import HUB, PROXY, SUPERLINK, User, acting_as, user_of
+from orchestrator.cli.server import audit_local_operation, require_schema
+from orchestrator.cli.users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine
@@ -46,14 +46,14 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
         if settings.user is None:
             install_file(config, text, PRIVATE_MODE)
         else:
-            install_file(config, text, 0o640, User("root", 0, grp.getgrnam(settings.user).gr_gid))
+            install_file(config, text, 0o640, SystemUser("root", 0, grp.getgrnam(settings.user).gr_gid))
         yield f"the settings: {config}"
 
 
 def ensure_keys(settings: Settings) -> Progress:
     """The folders, the relayer's key and that of webhooks."""
     make_folders(settings)
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         if not settings.relayer_key().exists():
             install_file(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE_MODE)
             yield f"the key of the relayer, {chain.read_relayer_address(settings)}: {settings.relayer_key()}"
@@ -75,7 +75,7 @@ def ensure_certificates(settings: Settings, config: Path) -> Progress:
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     # The proxy asks for the name: nginx compares no address.
     if certificates.ensure_certificate(
-        superlink_certificate, ("localhost", "127.0.0.1"), None, user_of(settings, SUPERLINK)
+        superlink_certificate, ("localhost", "127.0.0.1"), None, find_service_user(settings, SUPERLINK)
     ):
         yield f"the SuperLink's certificate: {superlink_certificate}"
     if has_own_ca(settings, config):
@@ -100,7 +100,7 @@ def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = 
     if overwrite or not proxy.file.exists():
         proxy.write()
         yield f"the proxy's file: {proxy.file}"
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         if overwrite or not flower_connection_file(settings).exists():
             write_flower_connection(settings)
             yield f"Flower's connection: {flower_connection_file(settings)}"
@@ -112,7 +112,7 @@ def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = 
 
 def read_schema_revision(settings: Settings) -> str | None:
     """The schema that the database has; None in an empty one. Raises UnknownSchema."""
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         engine = open_engine(settings.database_url)
         try:
             with engine.connect() as connection:
@@ -124,7 +124,7 @@ def read_schema_revision(settings: Settings) -> str | None:
 def migrate_database(settings: Settings) -> str:
     """Bring the database to this version's schema, with a row in the audit log; the revision."""
     entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         return migrate(settings.database_url, entry)
 
 
@@ -132,7 +132,7 @@ def ensure_schema(settings: Settings) -> Progress:
     """The tables of an empty database. An older one is left to ``upgrade``, which saves it first."""
     if read_schema_revision(settings) is None:
         yield f"the database's tables, revision {migrate_database(settings)}"
-    with acting_as(user_of(settings)):
+    with acting_as(find_service_user(settings)):
         require_schema(settings)
 
 
@@ -142,7 +142,7 @@ def ensure_tokens(settings: Settings) -> Progress:
         require_setting(settings.coordinator_token_file, "coordinator_token_file"),
         SystemClock(),
     )
-    with acting_as(user_of(settings)), closing(open_database(settings)) as plain:
+    with acting_as(find_service_user(settings)), closing(open_database(settings)) as plain:
         records = AuditedRecords(plain, clock)
         tokens = TokenService(records, clock)
         for role in ("admin", "auditor"):
@@ -179,11 +179,11 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
             # First, so that no deployment is lost because it cannot be written down.
             install_file(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC_MODE)
             trial.unlink()
-            with acting_as(user_of(settings)):
+            with acting_as(find_service_user(settings)):
                 deployment = chain.deploy_contracts(settings, plan)
             install_file(file, deployment.to_json(), PUBLIC_MODE)
-            with acting_as(user_of(settings)):
-                record_here(settings, "deploy_contracts")
+            with acting_as(find_service_user(settings)):
+                audit_local_operation(settings, "deploy_contracts")
         yield f"where the contracts are, for the council's members to keep: {file}"
     plan_file.unlink(missing_ok=True)
 

@@ -5,10 +5,10 @@ from dataclasses import replace
 import typer
 
 from collegium.chain.client import EndpointPool, Rpc
-from collegium.cli.output import reporting
+from collegium.cli.output import exit_on_error
 from deploy.hub.errors import translate_errors
 from deploy.hub.maintenance import Maintenance
-from orchestrator.cli.server import ConfigOption, become_hub, require_schema, require_strength
+from orchestrator.cli.server import ConfigOption, become_hub_user, require_hardened_settings, require_schema
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 from orchestrator.worker.loop import Worker, build_worker, run
@@ -17,12 +17,12 @@ app = typer.Typer(add_completion=False)
 
 
 @app.command()
-@reporting
+@exit_on_error
 @translate_errors()
 def worker(_config: ConfigOption = None) -> None:
     """Follow the chain, relay what nodes signed, keep rounds moving, and renew or announce what ends."""
-    settings = become_hub()
-    require_strength(settings)
+    settings = become_hub_user()
+    require_hardened_settings(settings)
     require_schema(settings)
     run(settings, _build_worker_with_maintenance)
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, finish
+from tier_local.cli.output import JsonOption, print_result
 from tier_local.errors import ExitCode
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ def init(
         "  collegium hospital approve    # when your network has offered a task",
     ]
     facts = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
-    finish(facts, "\n".join(lines), as_json)
+    print_result(facts, "\n".join(lines), as_json)
 
 
 @app.command()
@@ -219,7 +219,7 @@ def approve(
         else:
             words = f"{spec.name} is approved: {spec.digest}.{_restart_hint(hospital)}"
     facts = {"name": spec.name, "digest": spec.digest, "warnings": [asdict(risk) for risk in risks]}
-    finish(facts, words, as_json)
+    print_result(facts, words, as_json)
 
 
 @app.command()
@@ -241,7 +241,7 @@ def revoke(
         _read_policy(hospital)
         revoke_task(hospital.policy_file, digest)
         words = f"{digest} is no longer approved.{_restart_hint(hospital)}"
-    finish({"digest": digest}, words, as_json)
+    print_result({"digest": digest}, words, as_json)
 
 
 @app.command()
@@ -267,7 +267,9 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     lines = [f"{row['status']:<8}  {row['digest']}  {row['name'] or ''}".rstrip() for row in rows]
     if is_any:
         lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
-    finish({"tasks": rows, "any": is_any}, "\n".join(lines) or "No task was offered or approved.", as_json)
+    print_result(
+        {"tasks": rows, "any": is_any}, "\n".join(lines) or "No task was offered or approved.", as_json
+    )
 
 
 @app.command("fetch-model")
@@ -296,7 +298,7 @@ def fetch_model(
             )
         typer.echo(f"getting {spec.base_model.source} …", err=True)
         folder = fetch_base_model(hospital, spec.base_model, at)
-    finish({"folder": str(folder)}, f"it is in {folder}; the site need not be started again", as_json)
+    print_result({"folder": str(folder)}, f"it is in {folder}; the site need not be started again", as_json)
 
 
 @app.command()
@@ -311,7 +313,7 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         create_signing_request(hospital)
         key = read_request(hospital.request_file).public_key_sha256
     lines = ["Next:", *_request_instructions(hospital, file, key), "  Start the site again."]
-    finish(_request_data(hospital, file, key), "\n".join(lines), as_json)
+    print_result(_request_data(hospital, file, key), "\n".join(lines), as_json)
 
 
 @app.command()
@@ -370,7 +372,7 @@ def withdraw(
     }
     done = "nothing was changed" if dry_run else "this site trains and votes on them no more"
     lines = [f"{len(hashes)} records; {done}.", *_describe_rounds(found, unused, commands)]
-    finish(facts, "\n".join(lines), as_json)
+    print_result(facts, "\n".join(lines), as_json)
 
 
 def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:

@@ -11,7 +11,7 @@ import typer
 from tier_global.cli import cli
 from tier_global.cli.member_commands import OwnerKeyOption
 from tier_global.cli.output import ConfigOption
-from tier_local.cli.output import JsonOption, finish
+from tier_local.cli.output import JsonOption, print_result
 
 app = typer.Typer(help=cli.app.info.help, add_completion=False, no_args_is_help=True)
 
@@ -128,7 +128,7 @@ def init(
         else f"  collegium node start    # units for systemd are in {home / 'systemd'}",
     ]
     facts = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
-    finish({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
+    print_result({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
 
 
 def _read_checked(file: str | Path) -> str:
@@ -162,7 +162,7 @@ def certify(
         )
         out = request.with_name(hospital + SIGNED_SUFFIX)
         atomic_write(out, answer)
-    finish(
+    print_result(
         {"answer": str(out), "authority": authority},
         f"send {out} to {hospital}, which puts it beside its hospital.toml",
         as_json,
@@ -178,7 +178,7 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 
     with telling(as_json):
         until = node_setup.renew(find_settings("node", config))
-    finish(
+    print_result(
         {"valid_until": until.isoformat()},
         f"the certificates are valid until {until:%Y-%m-%d}; start the node again, and its server takes them",
         as_json,

@@ -22,7 +22,7 @@ from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.sanitize import first_fault
 from deploy.network.machine import Failure, run_as_owner
-from tier_global.cli.doctor import council_of
+from tier_global.cli.doctor import describe_council
 from tier_global.cli.enrolment import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
@@ -98,7 +98,7 @@ def set_up_node(
             raise Failure(
                 f"the invite is for another network or consortium than {folder}: take another --folder"
             )
-        council = council_of(JsonRpcChainView(config.rpc_url, deployment), deployment)
+        council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
         if invite is not None:
             _enrol(config, invite, owner)
         authority, enrolled = config.authority_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
@@ -190,7 +190,7 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
         # The node's user may not be able to read the file that it came from.
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
     # Before the endpoint is written down: whether it is of the consortium's chain.
-    council_of(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
+    describe_council(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
     key_file = folder / "node.key"
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():

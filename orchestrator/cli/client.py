@@ -8,7 +8,7 @@ import typer
 
 from collegium.cli.output import bad_input
 from collegium.system.text_file import read_text
-from orchestrator.cli.server import ConfigOption, settings_or_error
+from orchestrator.cli.server import ConfigOption, load_hub_settings
 from orchestrator.common.settings_file import settings_file
 
 if TYPE_CHECKING:
@@ -23,9 +23,9 @@ TokenFileOption = Annotated[
 ]
 
 
-def own_hub() -> "Settings | None":
+def load_local_settings() -> "Settings | None":
     """The settings of the hub on this machine; None where there is none. Raises CommandError."""
-    return None if settings_file() is None else settings_or_error()
+    return None if settings_file() is None else load_hub_settings()
 
 
 def open_hub(
@@ -36,13 +36,13 @@ def open_hub(
 
     reader: AbstractContextManager[None] = nullcontext()
     # The admin's token goes to no address that somebody names.
-    if url is None and (settings := own_hub()) is not None:
+    if url is None and (settings := load_local_settings()) is not None:
         url = settings.local_url
         if token_file is None:
-            from orchestrator.cli.users import acting_as, user_of
+            from orchestrator.cli.users import acting_as, find_service_user
 
             # The hub's user could make it a link to a secret of root's, which its API would then receive.
-            token_file, reader = settings.token_folder / "admin", acting_as(user_of(settings))
+            token_file, reader = settings.token_folder / "admin", acting_as(find_service_user(settings))
     if url is None or token_file is None:
         raise bad_input("name the hub with --url and --token-file, or on its machine with --config", "no_hub")
     try:

@@ -12,17 +12,26 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, CommandError, Commands, ExitCode, JsonOption, bad_input, listed, say
+from collegium.cli.output import (
+    CommandError,
+    CommandGroup,
+    CommandResult,
+    ExitCode,
+    JsonOption,
+    bad_input,
+    list_result,
+    print_status,
+)
 from collegium.system.files import atomic_write
 from orchestrator.cli import inputs
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import DeploymentOption, Paying
+from orchestrator.cli.inputs import DeploymentOption, PayerContext
 from orchestrator.cli.waiting import Wait, action_line, action_result
 
 if TYPE_CHECKING:
     from contracts.protocol.governance_actions import GovernanceActionFile
 
-council = Commands(no_args_is_help=True, help="The council: k of n people sign each order.")
+council = CommandGroup(no_args_is_help=True, help="The council: k of n people sign each order.")
 
 FileArgument = Annotated[Path, typer.Argument(help="An order file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The order's digest.")]
@@ -30,27 +39,27 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
-@council.answering("key")
-def key(out: OutOption) -> Answer:
+@council.result_command("key")
+def key(out: OutOption) -> CommandResult:
     """Make a member's key, never on the hub's machine, and say its address. A file that is there is kept."""
     from contracts.protocol.signatures import address_of, new_private_key
 
     if not out.exists():
-        with inputs.file_errors(out):
+        with inputs.translate_file_errors(out):
             out.parent.mkdir(parents=True, exist_ok=True)
             atomic_write(out, f"{new_private_key()}\n".encode(), is_private=True)
-    address = address_of(inputs.key_in(out))
-    return Answer({"address": address}, f"{out} holds the key of {address}")
+    address = address_of(inputs.read_private_key(out))
+    return CommandResult({"address": address}, f"{out} holds the key of {address}")
 
 
-@council.answering("draft")
+@council.result_command("draft")
 def draft(
     kind: Annotated[str, typer.Argument(help="admit, dismiss, pause, void_round, waive, set_member, …")],
     fields: Annotated[list[str], typer.Argument(help="NAME=VALUE, such as task=1; terms=FILE.")],
     deployment: DeploymentOption,
     out: OutOption,
     lasts_h: Annotated[int, typer.Option(min=1, max=719, help="For how many hours it is good.")] = 168,
-) -> Answer:
+) -> CommandResult:
     """Write a new order into a file; no hub is needed."""
     from contracts.protocol.governance_actions import (
         CreateTask,
@@ -59,31 +68,31 @@ def draft(
         parse_call,
     )
 
-    where, now_unix_s = inputs.deployment_in(deployment), int(time.time())
-    call = parse_call(kind, dict(map(_field, fields)))
+    where, now_unix_s = inputs.read_deployment_file(deployment), int(time.time())
+    call = parse_call(kind, dict(map(_parse_field, fields)))
     if isinstance(call, CreateTask):
         call.terms.require_creatable(min_phase_s=where.min_phase_s, now_unix_s=now_unix_s)
     action = GovernanceAction.draft(call, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
-    return _written(out, GovernanceActionFile(action=action))
+    return _write(out, GovernanceActionFile(action=action))
 
 
-@council.answering("show")
+@council.result_command("show")
 def show(
     file: FileArgument,
     deployment: DeploymentOption,
     typed_data: Annotated[bool, typer.Option("--typed-data", help="Print what a wallet signs.")] = False,
     as_json: JsonOption = False,
-) -> Answer:
+) -> CommandResult:
     """Say in plain words what an order does; no hub is needed."""
-    found = _checked(_read(file), deployment)
+    found = _validate(_read(file), deployment)
     action = found.action
     if typed_data and not as_json:
         typer.echo(json.dumps(action.typed_data(), indent=2))
     facts = {"action": action.digest, "sentences": action.sentences(), "typed_data": action.typed_data()}
-    return Answer(facts, _words(found))
+    return CommandResult(facts, _describe(found))
 
 
-@council.answering("sign")
+@council.result_command("sign")
 def sign(
     file: FileArgument,
     deployment: DeploymentOption,
@@ -91,17 +100,17 @@ def sign(
     member: Annotated[str | None, typer.Option(help="Or: the address of your wallet.")] = None,
     signature: Annotated[str | None, typer.Option(help="What the wallet made of the typed data.")] = None,
     yes: YesOption = False,
-) -> Answer:
+) -> CommandResult:
     """Show an order, ask, and add your signature to its file; no hub is needed."""
-    found = _checked(_read(file), deployment)
+    found = _validate(_read(file), deployment)
     if key_file is None and member and signature:
-        return _written(file, found.with_signature(inputs.address_in(member), signature.lower()))
+        return _write(file, found.with_signature(inputs.parse_address(member), signature.lower()))
     if key_file is None or member or signature:
         raise bad_input("give either --key-file, or --member and --signature", "bad_usage")
-    return _written(file, _signed(found, key_file, yes))
+    return _write(file, _confirm_and_sign(found, key_file, yes))
 
 
-@council.answering("approve")
+@council.result_command("approve")
 def approve(
     digest: DigestArgument,
     deployment: DeploymentOption,
@@ -109,66 +118,72 @@ def approve(
     api: Hub,
     yes: YesOption = False,
     wait_s: Wait = None,
-) -> Answer:
+) -> CommandResult:
     """Fetch, sign and submit in one step."""
-    signed = _signed(_checked(_fetched(api, digest), deployment), key_file, yes)
+    signed = _confirm_and_sign(_validate(_fetch(api, digest), deployment), key_file, yes)
     return action_result(api, api.submit_action(signed), wait_s)
 
 
-@council.answering("send")
-def send(file: FileArgument, deployment: DeploymentOption, paying: Paying) -> Answer:
+@council.result_command("send")
+def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
     """Send an order with enough signatures straight to the chain; any account with gas can."""
     found = _read(file)
-    found.action.require_for(inputs.deployment_in(deployment))
-    with paying as payer:
+    found.action.require_for(inputs.read_deployment_file(deployment))
+    with payer_context as payer:
         sent = payer.execute(found)
-    return Answer({"action": found.action.digest, "transaction": sent}, f"executed in transaction {sent}")
+    return CommandResult(
+        {"action": found.action.digest, "transaction": sent}, f"executed in transaction {sent}"
+    )
 
 
-@council.answering("members")
-def members(api: Hub) -> Answer:
+@council.result_command("members")
+def members(api: Hub) -> CommandResult:
     """Ask the hub who the members are."""
     found = api.council()
-    return Answer(found.model_dump(), "\n".join((f"{found.threshold} of these must sign:", *found.members)))
+    return CommandResult(
+        found.model_dump(), "\n".join((f"{found.threshold} of these must sign:", *found.members))
+    )
 
 
-@council.answering("list")
+@council.result_command("list")
 def list_actions(
     api: Hub,
     status: Annotated[str | None, typer.Option(help="waiting: only those that lack signatures.")] = None,
-) -> Answer:
+) -> CommandResult:
     """List the orders that the hub has, newest first."""
-    return listed(api.actions(status), action_line, "there is no such order")
+    return list_result(api.actions(status), action_line, "there is no such order")
 
 
-@council.answering("fetch")
-def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> Answer:
+@council.result_command("fetch")
+def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> CommandResult:
     """Write an order of the hub into a file, if it has the digest that you ask for."""
-    return _written(out, _fetched(api, digest))
+    return _write(out, _fetch(api, digest))
 
 
-@council.answering("submit")
-def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> Answer:
+@council.result_command("submit")
+def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Hand an order's signatures to the hub, which sends it when it has enough."""
     found = _read(file)
     answer = api.submit_action(found)
     if answer.status != "executed" and (ignored := sorted(found.signatures.keys() - set(answer.signed))):
-        say(f"no members, so their signatures do not count: {', '.join(ignored)}")
+        print_status(f"no members, so their signatures do not count: {', '.join(ignored)}")
     return action_result(api, answer, wait_s)
 
 
-@council.answering("discard")
-def discard(digest: DigestArgument, api: Hub) -> Answer:
+@council.result_command("discard")
+def discard(digest: DigestArgument, api: Hub) -> CommandResult:
     """Have the hub forget an order (needs an admin's token)."""
     api.discard_action(digest)
-    return Answer({"action": digest}, "the hub forgot it; copies of its signatures are good until it expires")
+    return CommandResult(
+        {"action": digest}, "the hub forgot it; copies of its signatures are good until it expires"
+    )
 
 
-def _field(given: str) -> tuple[str, object]:
+def _parse_field(given: str) -> tuple[str, object]:
     name, _, value = given.partition("=")
     if name != "terms":
-        return name, inputs.address_in(value) if value.startswith("0x") else value
-    return name, inputs.object_in(Path(value))
+        return name, inputs.parse_address(value) if value.startswith("0x") else value
+    return name, inputs.read_json_object(Path(value))
 
 
 def _read(file: Path) -> "GovernanceActionFile":
@@ -177,31 +192,31 @@ def _read(file: Path) -> "GovernanceActionFile":
     return GovernanceActionFile.parse(inputs.read_file(file))
 
 
-def _fetched(api: Hub, digest: str) -> "GovernanceActionFile":
+def _fetch(api: Hub, digest: str) -> "GovernanceActionFile":
     found = api.action(digest).file
     if found.action.digest != digest:
         raise CommandError(f"the hub gave another order, {found.action.digest}", code="wrong_bytes")
     return found
 
 
-def _signed(found: "GovernanceActionFile", key_file: Path, yes: bool) -> "GovernanceActionFile":
-    private_key = inputs.key_in(key_file)
-    say(_words(found))
+def _confirm_and_sign(found: "GovernanceActionFile", key_file: Path, yes: bool) -> "GovernanceActionFile":
+    private_key = inputs.read_private_key(key_file)
+    print_status(_describe(found))
     if not yes:
-        say("A signature cannot be taken back. Type yes to sign:")
+        print_status("A signature cannot be taken back. Type yes to sign:")
         if sys.stdin.readline().strip().lower() != "yes":
             raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
     return found.signed(private_key)
 
 
-def _checked(found: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
-    found.action.require_for(inputs.deployment_in(deployment))
+def _validate(found: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
+    found.action.require_for(inputs.read_deployment_file(deployment))
     # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
     found.action.require_current(int(time.time()))
     return found
 
 
-def _words(file: "GovernanceActionFile") -> str:
+def _describe(file: "GovernanceActionFile") -> str:
     signers = (
         f"Signed by the key of {each}." if file.is_signed_by_key(each) else f"NOT proven: that {each} signed."
         for each in file.signatures
@@ -209,8 +224,8 @@ def _words(file: "GovernanceActionFile") -> str:
     return "\n".join((f"Order {file.action.digest}", *file.action.sentences(), *signers))
 
 
-def _written(out: Path, file: "GovernanceActionFile") -> Answer:
-    with inputs.file_errors(out):
+def _write(out: Path, file: "GovernanceActionFile") -> CommandResult:
+    with inputs.translate_file_errors(out):
         atomic_write(out, file.to_json())
     facts = {"action": file.action.digest, "file": str(out), "signed": list(file.signatures)}
-    return Answer(facts, f"{out} holds order {file.action.digest}; signatures: {len(file.signatures)}")
+    return CommandResult(facts, f"{out} holds order {file.action.digest}; signatures: {len(file.signatures)}")

@@ -6,15 +6,15 @@ from urllib.parse import urljoin
 
 import typer
 
-from collegium.cli.output import Answer, answering, bad_input
-from orchestrator.cli.client import TokenFileOption, UrlOption, open_hub, own_hub
-from orchestrator.cli.server import ConfigOption, as_hub, settings_or_error
+from collegium.cli.output import CommandResult, bad_input, result_command
+from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
+from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
 
 if TYPE_CHECKING:
     from contracts.api.identity import TicketResponse
 
 
-@answering
+@result_command
 def dashboard_link(
     url: UrlOption = None,
     token_file: TokenFileOption = None,
@@ -25,18 +25,18 @@ def dashboard_link(
         bool, typer.Option("--new-admin", help="Add that person first, as an admin.")
     ] = False,
     _config: ConfigOption = None,
-) -> Answer:
+) -> CommandResult:
     """Make a link that signs a browser in to the dashboard: it works once, within 15 minutes."""
-    settings = own_hub() if url is None else None
+    settings = load_local_settings() if url is None else None
     if not (person or token_file or settings):
         message = "say who signs in: --token-file FILE, or --person NAME on the hub's own machine"
         raise bad_input(message, "nobody_named")
-    ticket = _ticket_for(person, new_admin) if person else open_hub(url, token_file).dashboard_ticket()
-    link = urljoin(url or (settings or settings_or_error()).public_url or "", ticket.url)
-    return Answer({"url": link, "lasts_s": ticket.lasts_s}, link)
+    ticket = _create_ticket(person, new_admin) if person else open_hub(url, token_file).dashboard_ticket()
+    link = urljoin(url or (settings or load_hub_settings()).public_url or "", ticket.url)
+    return CommandResult({"url": link, "lasts_s": ticket.lasts_s}, link)
 
 
-def _ticket_for(person: str, is_new_admin: bool) -> "TicketResponse":
+def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.audit.service import AuditedRecords
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import Conflict, NotFound
@@ -44,11 +44,11 @@ def _ticket_for(person: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.identity.people import PeopleService
     from orchestrator.web.access.attempts import attempt_here, attempting
 
-    settings, clock = settings_or_error(), SystemClock()
+    settings, clock = load_hub_settings(), SystemClock()
     name = "".join(filter(str.isprintable, person))[:80]
     try:
         with (
-            as_hub(settings),
+            as_hub_user(settings),
             closing(open_database(settings)) as records,
             attempting(attempt_here("dashboard_link")),
         ):

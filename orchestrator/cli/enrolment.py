@@ -5,24 +5,24 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, bad_input, listed
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import deployment_in, read_file
-from orchestrator.cli.server import settings_or_error
+from orchestrator.cli.inputs import read_deployment_file, read_file
+from orchestrator.cli.server import load_hub_settings
 from orchestrator.cli.tokens import write_secret
 from orchestrator.cli.waiting import Wait, action_result
 
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
 
-enrolment = Commands(no_args_is_help=True, help="Networks on their way in.")
+enrolment = CommandGroup(no_args_is_help=True, help="Networks on their way in.")
 
 _HOUR_S = 3600
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment's number.")]
 
 
-@enrolment.answering("invite")
+@enrolment.result_command("invite")
 def invite(
     name: Annotated[str, typer.Option(help="The network's name.")],
     group: Annotated[
@@ -31,29 +31,29 @@ def invite(
     out: Annotated[Path, typer.Option(help="The file to write the invite to; only you can read it.")],
     api: Hub,
     lasts_h: Annotated[int, typer.Option(min=1, max=720, help="For how many hours it is good.")] = 72,
-) -> Answer:
+) -> CommandResult:
     """Make an invite for one network; give the file to it by a way that others do not read."""
     from contracts.protocol.invite import Invite
 
     if out.exists():
         raise bad_input(f"{out} exists already; an invite goes into a new file", "bad_file")
-    hub = settings_or_error()
+    hub = load_hub_settings()
     if hub.public_url is None:
         raise bad_input("the invite names the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
-    letter = Invite.without_secret(name, hub.public_url, ca, deployment_in(hub.deployment_file))
+    letter = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
     lasts_s = lasts_h * _HOUR_S
     made = write_secret(lambda: api.invite_network(name, group=group, lasts_s=lasts_s), out, letter.text_with)
-    return Answer(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
+    return CommandResult(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
 
 
-@enrolment.answering("list")
-def list_enrolments(api: Hub) -> Answer:
+@enrolment.result_command("list")
+def list_enrolments(api: Hub) -> CommandResult:
     """List the networks that handed in a statement."""
-    return listed(api.enrolments(), _line, "no network has handed in a statement yet")
+    return list_result(api.enrolments(), _format_enrolment, "no network has handed in a statement yet")
 
 
-@enrolment.answering("approve")
+@enrolment.result_command("approve")
 def approve(
     number: NumberArgument,
     api: Hub,
@@ -61,33 +61,35 @@ def approve(
         str | None, typer.Option(help="The 30 digits that the network reads out.")
     ] = None,
     wait_s: Wait = None,
-) -> Answer:
+) -> CommandResult:
     """Draft the council's order that admits the network's node."""
     if (action := api.approve_enrolment(number, check_number).action) is None:
-        return Answer({"action": None}, f"enrolment {number} is approved; its node is admitted already")
+        return CommandResult(
+            {"action": None}, f"enrolment {number} is approved; its node is admitted already"
+        )
     return action_result(api, api.action(action), wait_s)
 
 
-@enrolment.answering("refuse")
+@enrolment.result_command("refuse")
 def refuse(
     number: NumberArgument,
     reason: Annotated[str, typer.Option(help="Why; the statement is kept with it.")],
     api: Hub,
-) -> Answer:
+) -> CommandResult:
     """Say no to a statement; the network needs another invite to come again."""
     refused = api.refuse_enrolment(number, reason)
-    return Answer({"enrolment": number, "status": refused.status}, f"enrolment {number} is refused")
+    return CommandResult({"enrolment": number, "status": refused.status}, f"enrolment {number} is refused")
 
 
-@enrolment.answering("end")
-def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> Answer:
+@enrolment.result_command("end")
+def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
     if (action := api.end_enrolment(number).action) is None:
-        return Answer({"action": None}, f"enrolment {number} is ended; its node is not admitted")
+        return CommandResult({"action": None}, f"enrolment {number} is ended; its node is not admitted")
     return action_result(api, api.action(action), wait_s)
 
 
-def _line(each: "EnrolmentResponse") -> str:
+def _format_enrolment(each: "EnrolmentResponse") -> str:
     said = each.statement
     flower = "with" if said.flower_key else "no"
     words = f"{each.id}  {said.network}  account {said.node}, signing key {said.signer}"

@@ -26,7 +26,7 @@ TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, hel
 
 
 @contextmanager
-def file_errors(file: Path) -> Iterator[None]:
+def translate_file_errors(file: Path) -> Iterator[None]:
     """Turn what goes wrong with a file into a CommandError."""
     try:
         yield
@@ -38,13 +38,13 @@ def file_errors(file: Path) -> Iterator[None]:
 
 def read_file(file: Path, max_bytes: int = 1 << 20) -> bytes:
     """A small text file's bytes, as UTF-8. Raises CommandError."""
-    with file_errors(file):
+    with translate_file_errors(file):
         # The command line's own check does not see a path within a field, such as terms=FILE.
         require_root_only(file)
         return read_text(file, max_bytes).encode()
 
 
-def object_in(file: Path) -> dict[str, object]:
+def read_json_object(file: Path) -> dict[str, object]:
     """The JSON object in a file. Raises CommandError."""
     try:
         return {**json.loads(read_file(file))}
@@ -52,14 +52,14 @@ def object_in(file: Path) -> dict[str, object]:
         raise bad_input(f"{file} is not a JSON object: {error}", "bad_file") from error
 
 
-def deployment_in(file: Path) -> "Deployment":
+def read_deployment_file(file: Path) -> "Deployment":
     """The deployment in a file. Raises CommandError, InvalidDeployment."""
     from contracts.protocol.deployment import Deployment
 
     return Deployment.parse(read_file(file))
 
 
-def key_in(file: Path) -> str:
+def read_private_key(file: Path) -> str:
     """The private key in a file. Raises CommandError."""
     from contracts.protocol.signatures import address_of
 
@@ -70,7 +70,7 @@ def key_in(file: Path) -> str:
     return key
 
 
-def address_in(text: str) -> str:
+def parse_address(text: str) -> str:
     """An address that a person typed; one of mixed case is held to its checksum. Raises CommandError."""
     from eth_utils import address
 
@@ -81,7 +81,7 @@ def address_in(text: str) -> str:
 
 
 @contextmanager
-def chain_errors() -> Iterator[None]:
+def translate_chain_errors() -> Iterator[None]:
     """Turn what the chain refuses, or does not answer, into a CommandError."""
     from orchestrator.chain.ports import ChainError, ContractRevertError
 
@@ -94,12 +94,14 @@ def chain_errors() -> Iterator[None]:
 
 
 @contextmanager
-def _paying(rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption) -> Iterator["Payer"]:
+def _open_payer(
+    rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
+) -> Iterator["Payer"]:
     """The account in a key file, on the chain. Raises CommandError, also for the block's chain errors."""
     from orchestrator.governance.council.payer import Payer
 
-    with chain_errors():
-        yield Payer(rpc_url, deployment_in(deployment), key_in(key_file))
+    with translate_chain_errors():
+        yield Payer(rpc_url, read_deployment_file(deployment), read_private_key(key_file))
 
 
-Paying = Annotated[AbstractContextManager["Payer"], _paying]
+PayerContext = Annotated[AbstractContextManager["Payer"], _open_payer]

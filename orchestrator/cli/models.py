@@ -6,28 +6,30 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, bad_input, listed
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
-from orchestrator.cli.task_folder import make_task, spec_in, upload_task
+from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 
 if TYPE_CHECKING:
     from contracts.api.drafts import OfferResponse
 
-models = Commands(no_args_is_help=True, help="The adapters that final rounds ended with, and base models.")
+models = CommandGroup(
+    no_args_is_help=True, help="The adapters that final rounds ended with, and base models."
+)
 
 
-@models.answering("list")
-def list_models(api: Hub) -> Answer:
+@models.result_command("list")
+def list_models(api: Hub) -> CommandResult:
     """List the adapters, newest first; `collegium artifacts get` takes one by its digest."""
-    return listed(
+    return list_result(
         api.models(),
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
         "no round is final yet",
     )
 
 
-@models.answering("offer")
-def offer(
+@models.result_command("offer")
+def add_template(
     api: Hub,
     model: Annotated[str | None, typer.Argument(help="hub:NAME, package:NAME or folder:NAME.")] = None,
     model_cache: Annotated[Path, typer.Option(help="The folder of base models.")] = Path("models"),
@@ -36,7 +38,7 @@ def offer(
     folder: Annotated[
         Path | None, typer.Option(help="In place of MODEL: what `task init-adapter` wrote.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Let admins choose a base model when they draft a task at the hub (needs an admin's token)."""
     if (model is None) == (folder is None):
         raise bad_input("name either a model or --folder", "bad_usage")
@@ -49,26 +51,28 @@ def offer(
                 f"--rank={rank}",
                 f"--out={folder}",
             ]
-            make_task("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
-        spec = spec_in(folder)
+            build_task_folder("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
+        spec = read_task_folder(folder)
         upload_task(api, spec, folder)
     made = api.offer(spec.digest)
-    return Answer(made.model_dump(mode="json"), _line(made))
+    return CommandResult(made.model_dump(mode="json"), _format_template(made))
 
 
-@models.answering("offers")
-def list_offers(api: Hub) -> Answer:
+@models.result_command("offers")
+def list_templates(api: Hub) -> CommandResult:
     """List the base models that admins can choose."""
-    return listed(api.offers(), _line, "no base model is offered yet")
+    return list_result(api.offers(), _format_template, "no base model is offered yet")
 
 
-@models.answering("withdraw")
-def withdraw(api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]) -> Answer:
+@models.result_command("withdraw")
+def remove_template(
+    api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]
+) -> CommandResult:
     """Take an offer off the list."""
     api.withdraw_offer(digest)
-    return Answer({"offer": digest}, f"{digest} is offered no more")
+    return CommandResult({"offer": digest}, f"{digest} is offered no more")
 
 
-def _line(made: "OfferResponse") -> str:
+def _format_template(made: "OfferResponse") -> str:
     rank = f" of rank {made.rank}" if made.rank else ""
     return f"{made.offer}  {made.base_model}, {made.method}{rank}, at most {made.max_tokens} tokens"

@@ -4,16 +4,16 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, listed
+from collegium.cli.output import CommandGroup, CommandResult, list_result
 from collegium.cli.plugins import SharedGroup
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import address_in
+from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.waiting import Wait, action_result
 
-node = Commands(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
+node = CommandGroup(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
 
 
-@node.answering("admit")
+@node.result_command("admit")
 def admit(
     name: Annotated[str, typer.Option(help="A display name.")],
     address: Annotated[str, typer.Option(help="The account that the node is known by for ever.")],
@@ -23,16 +23,18 @@ def admit(
     api: Hub,
     signer: Annotated[str | None, typer.Option(help="Its signing key's address; else the account's.")] = None,
     wait_s: Wait = None,
-) -> Answer:
+) -> CommandResult:
     """Draft the council's order that admits a node (needs an admin's token)."""
-    action = api.admit_node(address_in(address), signer=address_in(signer or address), group=group, name=name)
+    action = api.admit_node(
+        parse_address(address), signer=parse_address(signer or address), group=group, name=name
+    )
     return action_result(api, action, wait_s)
 
 
-@node.answering("list")
-def list_nodes(api: Hub) -> Answer:
+@node.result_command("list")
+def list_nodes(api: Hub) -> CommandResult:
     """List the nodes with their groups."""
-    return listed(
+    return list_result(
         api.nodes(),
         lambda each: (
             f"{each.node}  {each.name or '-'}  group {each.group}" + ("" if each.admitted else ", dismissed")

@@ -9,39 +9,41 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, CommandError, Commands, ExitCode, bad_input
-from orchestrator.cli.server import HubSettings, as_hub, checked, record_here
+from collegium.cli.output import CommandError, CommandGroup, CommandResult, ExitCode, bad_input
+from orchestrator.cli.server import HubSettings, as_hub_user, audit_local_operation, resolve_setting
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-projection = Commands(no_args_is_help=True, help="What the database knows of the chain.")
+projection = CommandGroup(no_args_is_help=True, help="What the database knows of the chain.")
 
-_HOLDER = "collegium projection rebuild"
-_LONGEST_SWAP_S = 120
+_LEASE_HOLDER = "collegium projection rebuild"
+_MAX_SWAP_S = 120
 
 
-@projection.answering("check")
-def check(settings: HubSettings) -> Answer:
+@projection.result_command("check")
+def check(settings: HubSettings) -> CommandResult:
     """Read the chain from the deployment's block on, and name the first row that says otherwise.
 
     The worker may run meanwhile. Exit code 1: a row differs.
     """
     with (
-        as_hub(settings),
+        as_hub_user(settings),
         TemporaryDirectory() as folder,
-        _repair(settings, Path(folder) / "replica.sqlite3") as repair,
+        _open_repair(settings, Path(folder) / "replica.sqlite3") as repair,
     ):
         difference, last = repair.first_difference()
-        record_here(settings, "check_projection")
+        audit_local_operation(settings, "check_projection")
     if difference is not None:
         message = f"{difference}; `collegium projection rebuild` mends it"
         raise CommandError(message, code="projection_differs")
-    return Answer({"block": last.number}, f"every row is what the chain says, up to block {last.number}")
+    return CommandResult(
+        {"block": last.number}, f"every row is what the chain says, up to block {last.number}"
+    )
 
 
-@projection.answering("rebuild")
+@projection.result_command("rebuild")
 def rebuild(
     settings: HubSettings,
     scratch: Annotated[
@@ -50,7 +52,7 @@ def rebuild(
             readable=False, help="A folder: what was read of the chain stays there until it is all."
         ),
     ] = Path("."),
-) -> Answer:
+) -> CommandResult:
     """Build the projection again from the chain.
 
     The worker may run: it waits while the tables are replaced. Killed on the way, this leaves them as they
@@ -65,23 +67,23 @@ def rebuild(
     replica_file = scratch / _replica_name(settings)
     if settings.user is None:
         require_root_only(replica_file)
-    with as_hub(settings), _repair(settings, replica_file) as repair:
+    with as_hub_user(settings), _open_repair(settings, replica_file) as repair:
         clock, records = SystemClock(), repair.records
-        lease = WorkerLease(records, clock, _HOLDER, max(settings.lease_s, _LONGEST_SWAP_S))
+        lease = WorkerLease(records, clock, _LEASE_HOLDER, max(settings.lease_s, _MAX_SWAP_S))
         try:
             with attempting(attempt_here("rebuild_projection")):
                 last = repair.rebuild(AuditedRecords(records, clock), lease)
         except LeaseLost as error:
             message = f"{error}; nothing was changed, start it again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
-    with as_hub(settings):
+    with as_hub_user(settings):
         for file in scratch.glob(f"{replica_file.name}*"):
             file.unlink(missing_ok=True)
-    return Answer({"block": last.number}, f"the projection is built again, up to block {last.number}")
+    return CommandResult({"block": last.number}, f"the projection is built again, up to block {last.number}")
 
 
 @contextmanager
-def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
+def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """The service over the hub's database and a replica in a file."""
     from collegium.chain.client import EndpointPool
     from orchestrator.chain.factory import open_reader
@@ -98,8 +100,8 @@ def _repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRep
             f"the hub's user cannot write to {replica_file.parent}: name a folder with --scratch",
             "no_scratch",
         )
-    deployment = checked(settings.deployment)
-    reader = open_reader(EndpointPool(checked(settings.chain_rpc_urls)), deployment)
+    deployment = resolve_setting(settings.deployment)
+    reader = open_reader(EndpointPool(resolve_setting(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
     records, replica = open_database(settings), open_records(replica_url)
@@ -123,6 +125,6 @@ def _replica_name(settings: "Settings") -> str:
 
     from orchestrator.migrations.revision import revisions
 
-    told = f"{checked(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
+    told = f"{resolve_setting(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
     told += f" {revisions()[-1]}"
     return f"projection-{hashlib.sha256(told.encode()).hexdigest()[:12]}.sqlite3"

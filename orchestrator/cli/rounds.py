@@ -4,48 +4,55 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, CommandError, Commands, ExitCode, listed, say
+from collegium.cli.output import (
+    CommandError,
+    CommandGroup,
+    CommandResult,
+    ExitCode,
+    list_result,
+    print_status,
+)
 from contracts.protocol.phase import Phase
 from orchestrator.cli.client import Hub
-from orchestrator.cli.waiting import timed_out
+from orchestrator.cli.waiting import timeout_error
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
     from contracts.api.ledger import FaultResponse, PointsResponse
     from contracts.api.rounds import RoundResponse
 
-rounds = Commands(no_args_is_help=True, help="Rounds of a task.")
+rounds = CommandGroup(no_args_is_help=True, help="Rounds of a task.")
 
 TaskFilter = Annotated[int | None, typer.Option(min=1, help="Only of this task.")]
-_OVER = ("finished", "cancelled")
+_ENDED_STATUSES = ("finished", "cancelled")
 
 
-@rounds.answering("points")
-def points(api: Hub, task: TaskFilter = None) -> Answer:
+@rounds.result_command("points")
+def points(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List what each node earned or lost in each round."""
-    return listed(api.points(task=task), _points_line, "nobody has points yet")
+    return list_result(api.points(task=task), _format_points, "nobody has points yet")
 
 
-def _points_line(each: "PointsResponse") -> str:
+def _format_points(each: "PointsResponse") -> str:
     from contracts.protocol.settlement import UNITS_PER_POINT
 
     earned = f"{each.points / UNITS_PER_POINT:+.1f} points{', voided' if each.is_voided else ''}"
     return f"task {each.task}  round {each.round}  {each.node}  {earned}"
 
 
-@rounds.answering("faults")
-def faults(api: Hub, task: TaskFilter = None) -> Answer:
+@rounds.result_command("faults")
+def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List the faults, and their fines where there is money."""
-    return listed(api.faults(task=task), _fault_line, "nobody has a fault")
+    return list_result(api.faults(task=task), _format_fault, "nobody has a fault")
 
 
-def _fault_line(each: "FaultResponse") -> str:
+def _format_fault(each: "FaultResponse") -> str:
     fine = each.fine
     fined = "" if fine is None else f", fined {fine.amount}{' and waived' if fine.is_waived else ''}"
     return f"task {each.task}  round {each.round}  {each.node}  {each.fault}{fined}"
 
 
-@rounds.answering("watch")
+@rounds.result_command("watch")
 def watch(
     task: Annotated[int, typer.Option(help="The task's number.")],
     api: Hub,
@@ -53,23 +60,23 @@ def watch(
         int | None, typer.Option("--round", help="Watch one round; else all that the task has left.")
     ] = None,
     timeout_s: Annotated[float, typer.Option(help="When to give up.")] = 86_400.0,
-) -> Answer:
+) -> CommandResult:
     """Say every change of phase until the round, or the task, is over.
 
     Fails unless all were final, but for aborted rounds that were played again.
     """
-    closed = _closed_rounds(api, task, round_number, timeout_s)
+    closed = _wait_for_rounds(api, task, round_number, timeout_s)
     closed = [each for each in closed if each.phase is not Phase.ABORTED or each is closed[-1]]
     failed = [each.round for each in closed if each.phase is not Phase.FINAL]
     if failed:
         message = f"rounds that are not final: {', '.join(map(str, failed))}"
         raise CommandError(message, code="not_final", exit_code=ExitCode.FAILED)
-    return Answer(
+    return CommandResult(
         {"rounds": [each.model_dump(mode="json") for each in closed]}, f"{len(closed)} rounds are final"
     )
 
 
-def _closed_rounds(
+def _wait_for_rounds(
     api: "Client", task: int, round_number: int | None, timeout_s: float
 ) -> "list[RoundResponse]":
     """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
@@ -81,16 +88,16 @@ def _closed_rounds(
         for each in watched:
             if said.get(each.round) != each.phase:
                 said[each.round] = each.phase
-                say(_line(each))
+                print_status(_format_round(each))
         closed = [each for each in watched if each.phase.closed]
         # A cancelled task ends before its last round.
-        is_over = bool(closed) if round_number is not None else api.task(task).status in _OVER
+        is_over = bool(closed) if round_number is not None else api.task(task).status in _ENDED_STATUSES
         if is_over:
             return closed
-    raise timed_out("watching", timeout_s)
+    raise timeout_error("watching", timeout_s)
 
 
-def _line(each: "RoundResponse") -> str:
+def _format_round(each: "RoundResponse") -> str:
     line = f"round {each.round}: {each.phase.label}"
     match each.phase:
         case Phase.TRAINING:

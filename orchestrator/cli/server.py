@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import click
 import typer
 
-from collegium.cli.output import CommandError, bad_input, reporting
+from collegium.cli.output import CommandError, bad_input, exit_on_error
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
 
-_STOP_WITHIN_S = 2
-_OTHER_FILES = 256
+_SHUTDOWN_TIMEOUT_S = 2
+_RESERVED_FILE_DESCRIPTORS = 256
 """Those that are left for the database and for artifacts."""
 
 
-def _name_file(variable: str, file: Path | None) -> None:
+def _export_path(variable: str, file: Path | None) -> None:
     """In the environment, while the command runs: the processes that it starts read that too."""
     if file is not None:
         before = os.environ.get(variable)
@@ -35,13 +35,13 @@ def _name_file(variable: str, file: Path | None) -> None:
 
 
 def _use_config(file: Path | None) -> Path | None:
-    _name_file("COLLEGIUM_CONFIG", file)
+    _export_path("COLLEGIUM_CONFIG", file)
     return file
 
 
-def trusting(settings: "Settings") -> "Settings":
+def trust_ca_file(settings: "Settings") -> "Settings":
     """Have this command's HTTP clients trust the settings' ``ca_file``; the settings."""
-    _name_file("COLLEGIUM_CA_FILE", settings.ca_file)
+    _export_path("COLLEGIUM_CA_FILE", settings.ca_file)
     return settings
 
 
@@ -49,7 +49,7 @@ _CONFIG_HELP = "The hub's settings; else COLLEGIUM_CONFIG, else /etc/collegium/h
 ConfigOption = Annotated[Path | None, typer.Option("--config", callback=_use_config, help=_CONFIG_HELP)]
 
 
-@reporting
+@exit_on_error
 def serve(_config: ConfigOption = None) -> None:
     """Serve the REST API and the dashboard (settings: host, port)."""
     import uvicorn
@@ -57,13 +57,13 @@ def serve(_config: ConfigOption = None) -> None:
     from orchestrator.app import create_app_from_environment
     from orchestrator.web.connections import IDLE_S, MAX_CONNECTIONS, Connections
 
-    settings = become_hub()
-    require_strength(settings)
-    checked(settings.deployment)
-    checked(settings.app_options)
+    settings = become_hub_user()
+    require_hardened_settings(settings)
+    resolve_setting(settings.deployment)
+    resolve_setting(settings.app_options)
     require_schema(settings)
-    most = min(MAX_CONNECTIONS, _allow_many_connections() - _OTHER_FILES)
-    proxies = checked(settings.proxies)
+    most = min(MAX_CONNECTIONS, _raise_open_file_limit() - _RESERVED_FILE_DESCRIPTORS)
+    proxies = resolve_setting(settings.proxies)
     app = create_app_from_environment()
     uvicorn.run(
         app,
@@ -74,7 +74,7 @@ def serve(_config: ConfigOption = None) -> None:
         log_config=None,
         access_log=False,
         # Streams of events never end by themselves.
-        timeout_graceful_shutdown=_STOP_WITHIN_S,
+        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
         server_header=False,
         ws="none",
         timeout_keep_alive=IDLE_S,
@@ -83,7 +83,7 @@ def serve(_config: ConfigOption = None) -> None:
     )
 
 
-def _allow_many_connections() -> int:
+def _raise_open_file_limit() -> int:
     """Use all the file descriptors that the system allows; how many."""
     import resource
 
@@ -93,11 +93,11 @@ def _allow_many_connections() -> int:
 
 
 @contextmanager
-def as_hub(settings: "Settings") -> Iterator[None]:
+def as_hub_user(settings: "Settings") -> Iterator[None]:
     """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
-    from orchestrator.cli.users import acting_as, user_of
+    from orchestrator.cli.users import acting_as, find_service_user
 
-    with database_in_words(), acting_as(user_of(settings)):
+    with translate_database_errors(), acting_as(find_service_user(settings)):
         require_schema(settings)
         yield
 
@@ -113,25 +113,25 @@ def require_no_restore(settings: "Settings") -> None:
         raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
 
 
-def become_hub() -> "Settings":
+def become_hub_user() -> "Settings":
     """Load the settings for a command that runs until it is stopped; root becomes the hub's user for good.
 
     Raises:
         CommandError: The settings are invalid, their user does not exist, or a restore has not ended.
     """
-    from orchestrator.cli.users import become, user_of
+    from orchestrator.cli.users import become, find_service_user
     from orchestrator.common.settings_file import settings_file
 
-    settings = settings_or_error()
+    settings = load_hub_settings()
     # Half a restore can hold the backup's credentials, which may have been revoked since.
     require_no_restore(settings)
     # As an absolute path: the settings are read again, and the current folder may change.
     _use_config(settings_file())
-    become(user_of(settings))
+    become(find_service_user(settings))
     return settings
 
 
-def record_here(settings: "Settings", operation: str) -> None:
+def audit_local_operation(settings: "Settings", operation: str) -> None:
     """Put into the audit log what this command did to something else than the records."""
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
@@ -145,17 +145,17 @@ def record_here(settings: "Settings", operation: str) -> None:
 Result = TypeVar("Result")
 
 
-def settings_or_error(_config: ConfigOption = None) -> "Settings":
+def load_hub_settings(_config: ConfigOption = None) -> "Settings":
     """The settings of this machine. Raises CommandError."""
     from orchestrator.settings import load_settings
 
-    return trusting(checked(load_settings))
+    return trust_ca_file(resolve_setting(load_settings))
 
 
-HubSettings = Annotated["Settings", settings_or_error]
+HubSettings = Annotated["Settings", load_hub_settings]
 
 
-def require_strength(settings: "Settings") -> None:
+def require_hardened_settings(settings: "Settings") -> None:
     """Raises CommandError for settings that production does not take."""
     from orchestrator.hardening import weaknesses
 
@@ -171,7 +171,7 @@ def require_schema(settings: "Settings") -> None:
     if settings_file() is None and "database_url" not in settings.model_fields_set:
         message = f"this machine has no {DEFAULT_FILE}: name the hub's settings with --config FILE"
         raise bad_input(message, "no_settings")
-    with database_in_words():
+    with translate_database_errors():
         has_schema = is_migrated(settings.database_url)
     if not has_schema:
         message = "the database does not have the schema of this version; run `collegium hub upgrade`"
@@ -179,7 +179,7 @@ def require_schema(settings: "Settings") -> None:
 
 
 @contextmanager
-def database_in_words() -> Iterator[None]:
+def translate_database_errors() -> Iterator[None]:
     """Turn what goes wrong with the hub's database into a CommandError."""
     from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
@@ -202,7 +202,7 @@ def database_in_words() -> Iterator[None]:
         ) from error
 
 
-def checked(work: Callable[[], Result]) -> Result:
+def resolve_setting(work: Callable[[], Result]) -> Result:
     """Do some work whose errors are the operator's settings."""
     from collegium.chain.key_file import ChainKeyError
     from contracts.errors import ProtocolError

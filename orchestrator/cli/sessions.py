@@ -4,32 +4,32 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, listed
+from collegium.cli.output import CommandGroup, CommandResult, list_result
 from orchestrator.cli.client import Hub
 
 if TYPE_CHECKING:
     from contracts.api.identity import SessionResponse
 
-sessions = Commands(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
+sessions = CommandGroup(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
 
 
-@sessions.answering("list")
-def list_sessions(api: Hub) -> Answer:
+@sessions.result_command("list")
+def list_sessions(api: Hub) -> CommandResult:
     """List the browsers that are signed in (needs an admin's or an auditor's token)."""
-    return listed(api.sessions(), _line, "nobody is signed in")
+    return list_result(api.sessions(), _format_session, "nobody is signed in")
 
 
-@sessions.answering("end")
+@sessions.result_command("end")
 def end(
     number: Annotated[int, typer.Option("--session", min=1, help="The session's number, as listed.")],
     api: Hub,
-) -> Answer:
+) -> CommandResult:
     """Sign a browser out at once (needs an admin's token)."""
     api.end_session(number)
-    return Answer({"session": number}, f"session {number} is ended")
+    return CommandResult({"session": number}, f"session {number} is ended")
 
 
-def _line(each: "SessionResponse") -> str:
+def _format_session(each: "SessionResponse") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(each.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

@@ -5,20 +5,20 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, answering, listed
+from collegium.cli.output import CommandGroup, CommandResult, list_result, result_command
 from collegium.cli.plugins import SharedGroup
 from collegium.system.files import atomic_writer
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import TaskOption, file_errors, object_in
-from orchestrator.cli.task_folder import make_task, spec_in, upload_task
+from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
+from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 from orchestrator.cli.waiting import Wait, action_result
 
-task = Commands(
+task = CommandGroup(
     cls=SharedGroup, no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds."
 )
 
 
-@task.answering("create")
+@task.result_command("create")
 def create(
     api: Hub,
     folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
@@ -30,14 +30,14 @@ def create(
     term: Annotated[list[str] | None, typer.Option(help="One such as NAME=VALUE: rounds=3.")] = None,
     name: Annotated[str | None, typer.Option(help="A display name; else the spec's.")] = None,
     wait_s: Wait = None,
-) -> Answer:
+) -> CommandResult:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
     from contracts.protocol.terms import DEFAULT_TERMS, Terms, terms_in_words
 
-    chosen = DEFAULT_TERMS | (object_in(terms) if terms else {}) | terms_in_words(term or ())
+    chosen = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | terms_in_words(term or ())
     if draft is not None:
-        make_task("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
-    spec = spec_in(folder)
+        build_task_folder("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
+    spec = read_task_folder(folder)
     whole = Terms.parse(
         chosen | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
     )
@@ -45,10 +45,10 @@ def create(
     return action_result(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
 
 
-@task.answering("list")
-def list_tasks(api: Hub) -> Answer:
+@task.result_command("list")
+def list_tasks(api: Hub) -> CommandResult:
     """List the tasks, and how far they are."""
-    return listed(
+    return list_result(
         api.tasks(),
         lambda each: (
             f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
@@ -58,19 +58,23 @@ def list_tasks(api: Hub) -> Answer:
     )
 
 
-@task.answering("evidence")
-def evidence(api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]) -> Answer:
+@task.result_command("evidence")
+def evidence(
+    api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]
+) -> CommandResult:
     """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
-    with file_errors(out), atomic_writer(out) as file:
+    with translate_file_errors(out), atomic_writer(out) as file:
         api.export_evidence(number, file)
-    return Answer({"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more")
+    return CommandResult(
+        {"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more"
+    )
 
 
 @task.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")
 @task.command("unpause", help="Draft the order to let a paused task open rounds again.")
 @task.command("pause", help="Draft the order to abort the open round, without faults, and open no other.")
-@answering
-def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> Answer:
+@result_command
+def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Draft the order that the command is named after."""
     drafts = {"pause": api.pause_task, "unpause": api.unpause_task, "cancel": api.cancel_task}
     return action_result(api, drafts[str(context.info_name)](number), wait_s)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from collegium.cli.output import bad_input
-from orchestrator.cli.inputs import file_errors, read_file
+from orchestrator.cli.inputs import read_file, translate_file_errors
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _INITIAL_ADAPTER = "adapter.safetensors"
 
 
-def make_task(*arguments: str | Path) -> None:
+def build_task_folder(*arguments: str | Path) -> None:
     """Have ``tier_local`` write such a folder, in a process of its own. Raises CommandError."""
     if find_spec("peft") is None:
         raise bad_input("this needs the base model: install collegium[hospital] here", "bad_usage")
@@ -24,7 +24,7 @@ def make_task(*arguments: str | Path) -> None:
         raise bad_input("no task was made, for the reason above", "bad_draft")
 
 
-def spec_in(folder: Path) -> "TaskSpec":
+def read_task_folder(folder: Path) -> "TaskSpec":
     """The folder's spec, if its first adapter is beside it. Raises CommandError, InvalidTaskSpec."""
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -33,7 +33,7 @@ def spec_in(folder: Path) -> "TaskSpec":
         TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES)),
         folder / _INITIAL_ADAPTER,
     )
-    with file_errors(initial_adapter):
+    with translate_file_errors(initial_adapter):
         if sha256_digest(initial_adapter.read_bytes()) != spec.initial_adapter_digest:
             message = f"{initial_adapter} does not have the digest that the spec names, {spec.initial_adapter_digest}"
             raise bad_input(message, "digest_mismatch")

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from collegium.cli.output import Answer, Commands, listed
+from collegium.cli.output import CommandGroup, CommandResult, list_result
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import file_errors
+from orchestrator.cli.inputs import translate_file_errors
 from orchestrator.common.private_files import private_file
 
 if TYPE_CHECKING:
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
     from contracts.api.events import WebhookMade
     from contracts.api.identity import TokenResponse, TokenSecretResponse
 
-tokens = Commands(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
+tokens = CommandGroup(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
 
 _DAY_S = 86_400
 OutOption = Annotated[Path, typer.Option("--out", help="The file that the secret is written to.")]
 NumberOption = Annotated[int, typer.Option("--token", min=1, help="The token's number, as listed.")]
 
 
-@tokens.answering("create")
+@tokens.result_command("create")
 def create(
     name: Annotated[str, typer.Option(help="What it is for.")],
     role: Annotated[str, typer.Option(help="admin, operator, auditor or coordinator.")],
@@ -34,40 +34,42 @@ def create(
         list[str] | None, typer.Option(help="Narrow it to this operation; may be given several times.")
     ] = None,
     days: Annotated[int, typer.Option(min=1, max=366, help="How long it lasts.")] = 90,
-) -> Answer:
+) -> CommandResult:
     """Make a token; it cannot have more rights than the one that asks for it."""
     lasts_s = days * _DAY_S
     made = write_secret(
         lambda: api.create_token(name, role, lasts_s=lasts_s, node=node, operations=operation or None), out
     )
-    return Answer(made, f"token {made['token']} ({name}, {role}) is in {out}")
+    return CommandResult(made, f"token {made['token']} ({name}, {role}) is in {out}")
 
 
-@tokens.answering("list")
-def list_tokens(api: Hub) -> Answer:
+@tokens.result_command("list")
+def list_tokens(api: Hub) -> CommandResult:
     """List the tokens that were not revoked."""
-    return listed(api.tokens(), _line, "there are no tokens")
+    return list_result(api.tokens(), _format_token, "there are no tokens")
 
 
-@tokens.answering("rotate")
+@tokens.result_command("rotate")
 def rotate(
     out: OutOption,
     api: Hub,
     number: Annotated[
         int | None, typer.Option("--token", min=1, help="Its number; else the token that asks.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Give a token a new secret; the old one is worthless at once."""
     chosen = api.current_token().token if number is None else number
     made = write_secret(lambda: api.rotate_token(chosen), out)
-    return Answer(made, f"the new secret of token {chosen} is in {out}")
+    return CommandResult(made, f"the new secret of token {chosen} is in {out}")
 
 
-@tokens.answering("revoke")
-def revoke(number: NumberOption, api: Hub) -> Answer:
+@tokens.result_command("revoke")
+def revoke(number: NumberOption, api: Hub) -> CommandResult:
     """Revoke a token and every credential derived from it."""
     api.revoke_token(number)
-    return Answer({"token": number}, f"token {number} is revoked, with every credential derived from it")
+    return CommandResult(
+        {"token": number}, f"token {number} is revoked, with every credential derived from it"
+    )
 
 
 def write_secret(
@@ -77,13 +79,13 @@ def write_secret(
 ) -> dict[str, Any]:
     """Have the hub make a secret, and put its ``text`` into a private file; the rest of the answer."""
     # The file is opened first: a secret that cannot be kept would be lost.
-    with file_errors(out), private_file(out) as file:
+    with translate_file_errors(out), private_file(out) as file:
         made = make()
         file.write(text(made.secret) + "\n")
     return {**made.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 
-def _line(token: "TokenResponse") -> str:
+def _format_token(token: "TokenResponse") -> str:
     from datetime import UTC, datetime
 
     ends = datetime.fromtimestamp(token.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")

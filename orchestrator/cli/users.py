@@ -16,7 +16,7 @@ HUB, SUPERLINK, PROXY = "", "-superlink", "-proxy"
 
 
 @dataclass(frozen=True)
-class User:
+class SystemUser:
     """An account of this machine."""
 
     name: str
@@ -24,21 +24,21 @@ class User:
     gid: int
 
 
-def user_of(settings: Settings, ending: str = HUB) -> User | None:
+def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | None:
     """Whom this process becomes for a part; None where it stays who it is. Raises CommandError."""
     # The saved uid, because it alone stays 0 within ``acting_as``.
     if settings.user is None or os.getresuid()[2] != 0:
         return None
     try:
-        entry = pwd.getpwnam(settings.user + ending)
+        entry = pwd.getpwnam(settings.user + suffix)
     except KeyError:
-        message = f"this machine has no user {settings.user}{ending}: run `collegium hub init` as root"
+        message = f"this machine has no user {settings.user}{suffix}: run `collegium hub init` as root"
         raise bad_input(message, "no_user") from None
-    return User(entry.pw_name, entry.pw_uid, entry.pw_gid)
+    return SystemUser(entry.pw_name, entry.pw_uid, entry.pw_gid)
 
 
 @contextmanager
-def acting_as(user: User | None) -> Iterator[None]:
+def acting_as(user: SystemUser | None) -> Iterator[None]:
     """Within the block, files and the database see this user, and not root. Raises CommandError."""
     try:
         with privileges.acting_as(privileges.Account.lookup(user.uid) if user else None):
@@ -47,7 +47,7 @@ def acting_as(user: User | None) -> Iterator[None]:
         raise bad_input(str(error), error.code) from error
 
 
-def become(user: User | None) -> None:
+def become(user: SystemUser | None) -> None:
     """Be this user for good."""
     if user is not None:
         privileges.drop_privileges(privileges.Account.lookup(user.uid), Path("/nonexistent"))

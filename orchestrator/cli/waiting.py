@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, CommandError, ExitCode, say
+from collegium.cli.output import CommandError, CommandResult, ExitCode, print_status
 
 if TYPE_CHECKING:
     from collegium.client.api import Client
@@ -24,7 +24,7 @@ def _wait_s(wait: WaitOption = False, timeout_s: TimeoutOption = 600.0) -> float
 Wait = Annotated[float | None, _wait_s]
 
 
-def timed_out(what: str, timeout_s: float) -> CommandError:
+def timeout_error(what: str, timeout_s: float) -> CommandError:
     """What a command says that waited for too long."""
     message = f"{what} took more than {timeout_s:.0f} s"
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
@@ -43,21 +43,21 @@ def action_line(answer: "GovernanceActionResponse") -> str:
     return f"{action.digest}  {answer.status}{more.get(answer.status, '')}: {action.sentences()[0]}"
 
 
-def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> Answer:
+def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> CommandResult:
     """A command's answer: the order as it is, or with ``wait_s`` once it is executed.
 
     Raises:
         CommandError: it is refused or expired (exit code 3), or not executed in time (4).
     """
     if action.status == "waiting":
-        say(f"members sign it: collegium council approve {action.action} --key-file FILE")
+        print_status(f"members sign it: collegium council approve {action.action} --key-file FILE")
     if wait_s is not None:
         deadline_s = monotonic() + wait_s
         while action.status in ("waiting", "sending"):
             if monotonic() >= deadline_s:
-                raise timed_out(f"order {action.action}", wait_s)
+                raise timeout_error(f"order {action.action}", wait_s)
             sleep(_POLL_S)
             action = api.action(action.action)
     if action.status in ("refused", "expired"):
         raise CommandError(action_line(action), code=action.status, exit_code=ExitCode.REFUSED)
-    return Answer(action.model_dump(mode="json"), action_line(action))
+    return CommandResult(action.model_dump(mode="json"), action_line(action))

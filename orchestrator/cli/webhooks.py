@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import Answer, Commands, bad_input, listed
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
 from orchestrator.cli.tokens import write_secret
 
 if TYPE_CHECKING:
     from contracts.api.events import DeliveryResponse
 
-webhooks = Commands(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
+webhooks = CommandGroup(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
 
 NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook's number.")]
 
 
-@webhooks.answering("create")
+@webhooks.result_command("create")
 def create(
     receiver: Annotated[str, typer.Option(help="Where to post to: https://…, at a public address.")],
     secret_file: Annotated[Path, typer.Option(help="A new file for the secret, which is shown only once.")],
@@ -26,50 +26,50 @@ def create(
     kind: Annotated[
         list[str] | None, typer.Option(help="A kind of events, or round.* for a family; several times.")
     ] = None,
-) -> Answer:
+) -> CommandResult:
     """Tell a receiver of what happens from now on (needs an admin's token)."""
     if secret_file.exists():
         raise bad_input(f"{secret_file} exists already; a secret goes into a new file", "file_exists")
     made = write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
-    return Answer(made, f"webhook {made['id']} is made; its secret is in {secret_file}")
+    return CommandResult(made, f"webhook {made['id']} is made; its secret is in {secret_file}")
 
 
-@webhooks.answering("list")
-def list_webhooks(api: Hub) -> Answer:
+@webhooks.result_command("list")
+def list_webhooks(api: Hub) -> CommandResult:
     """List the webhooks (needs an admin's token)."""
-    return listed(
+    return list_result(
         api.webhooks(),
         lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'everything'}",
         "there are no webhooks",
     )
 
 
-@webhooks.answering("delete")
-def delete(number: NumberOption, api: Hub) -> Answer:
+@webhooks.result_command("delete")
+def delete(number: NumberOption, api: Hub) -> CommandResult:
     """Tell a receiver nothing more (needs an admin's token)."""
     api.delete_webhook(number)
-    return Answer({"webhook": number}, f"webhook {number} is gone")
+    return CommandResult({"webhook": number}, f"webhook {number} is gone")
 
 
-@webhooks.answering("deliveries")
+@webhooks.result_command("deliveries")
 def deliveries(
     number: NumberOption, api: Hub, most: Annotated[int, typer.Option(min=1, help="How many to list.")] = 50
-) -> Answer:
+) -> CommandResult:
     """List a webhook's newest deliveries (needs an admin's token)."""
-    return listed(islice(api.deliveries(number), most), _line, "nothing was delivered yet")
+    return list_result(islice(api.deliveries(number), most), _format_delivery, "nothing was delivered yet")
 
 
-@webhooks.answering("replay")
+@webhooks.result_command("replay")
 def replay(
     number: NumberOption,
     delivery: Annotated[int, typer.Option(min=1, help="The delivery's number.")],
     api: Hub,
-) -> Answer:
+) -> CommandResult:
     """Deliver once more, under the same message id (needs an admin's token)."""
     again = api.replay_delivery(number, delivery)
-    return Answer(again.model_dump(mode="json"), f"delivery {delivery} will be tried again")
+    return CommandResult(again.model_dump(mode="json"), f"delivery {delivery} will be tried again")
 
 
-def _line(each: "DeliveryResponse") -> str:
+def _format_delivery(each: "DeliveryResponse") -> str:
     said = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
     return said if each.error is None else f"{said}: {each.error}"

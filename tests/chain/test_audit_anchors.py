@@ -211,7 +211,7 @@ def test_a_log_as_it_was_written_is_fine(anchored: Log) -> None:
 def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
     anchored: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read_epochs = commands._epochs
+    read_epochs = commands._read_epochs
 
     def after_one_more(*arguments: Any) -> Any:
         anchored.write(5)
@@ -219,7 +219,7 @@ def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
         assert anchored.anchor() is not None
         return read_epochs(*arguments)
 
-    monkeypatch.setattr(commands, "_epochs", after_one_more)
+    monkeypatch.setattr(commands, "_read_epochs", after_one_more)
     code, words = anchored.verify()
     assert (code, words) == (0, "17 rows follow one another; 17 of them, in 3 epochs, are as on chain\n")
 

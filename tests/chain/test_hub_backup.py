@@ -12,7 +12,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Admit, Dismiss
 from deploy.hub import restore
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.cli.server import record_here
+from orchestrator.cli.server import audit_local_operation
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import NotAllowed
 from orchestrator.composition import open_artifacts, open_database
@@ -88,12 +88,12 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     with worker_of(hub) as worker:
         anchor_all(hub, worker)
         # The backup has an epoch that is closed and not yet sent, and a row behind it.
-        record_here(hub.settings, "before")
+        audit_local_operation(hub.settings, "before")
         assert worker.anchoring.run_once() is not None
-        record_here(hub.settings, "last_saved")
+        audit_local_operation(hub.settings, "last_saved")
         saved = hub.done(*VERIFY)["rows"]
         hub.done("hub", "backup", "--out", backup, "--keys-out", keys)
-        record_here(hub.settings, "lost")
+        audit_local_operation(hub.settings, "lost")
         anchored = anchor_all(hub, worker)
         assert "stop it first" in hub.refused(3, "hub", "restore", backup, "--replace")
     relayer = hub.settings.relayer_key().read_bytes().strip()

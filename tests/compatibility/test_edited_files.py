@@ -10,7 +10,7 @@ from collegium.chain.key_file import read_key
 from collegium.cli.output import CommandError
 from collegium.system.settings_file import render_toml
 from contracts.errors import ProtocolError
-from orchestrator.cli.inputs import object_in
+from orchestrator.cli.inputs import read_json_object
 from orchestrator.common.private_files import PrivateFileError, read_private
 from tests.support.paths import REPOSITORY
 from tests.unit.tier_global.node.test_node_files import CONFIG
@@ -36,7 +36,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
         read_policy,
     ),
     "draft.json": (DRAFT.read_text(), read_draft),
-    "terms.json": ('{\n"rounds": 3\n}\n', object_in),
+    "terms.json": ('{\n"rounds": 3\n}\n', read_json_object),
     "token": ("collegium_secret\n", read_private),
     "key": ("0x" + "5a" * 32 + "\n", read_key),
 }

@@ -6,7 +6,15 @@ from typing import Annotated
 import typer
 
 from tier_global.cli import group_commands, member_commands
-from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, Part, errors_as_sentences, fail, finish
+from tier_global.cli.output import (
+    ConfigOption,
+    ExitCode,
+    JsonOption,
+    NodePart,
+    fail,
+    handle_errors,
+    print_result,
+)
 
 app = typer.Typer(
     help="A network's node: make it, approve tasks, run it.",
@@ -26,13 +34,13 @@ def doctor(
     as_json: JsonOption = False,
 ) -> None:
     """Try what a round will need: keys, chain, hub, clock, certificates, disk, server and hospitals."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from collegium.system.checks import all_pass, format_checks
-        from tier_global.cli.doctor import node_checks, spec_of
+        from tier_global.cli.doctor import fetch_spec, run_node_checks
         from tier_global.cli.settings import open_settings
 
         settings = open_settings(config)
-        found = node_checks(settings, None if task is None else spec_of(settings, task))
+        found = run_node_checks(settings, None if task is None else fetch_spec(settings, task))
     envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
     typer.echo(json.dumps(envelope) if as_json else format_checks(found))
     raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
@@ -40,17 +48,17 @@ def doctor(
 
 @app.command()
 def start(
-    only: Annotated[list[Part] | None, typer.Option(help="Run only this part; may be repeated.")] = None,
+    only: Annotated[list[NodePart] | None, typer.Option(help="Run only this part; may be repeated.")] = None,
     config: ConfigOption = None,
     parent: ParentOption = None,
 ) -> None:
     """Run signer, SuperNode and the network's server until stopped; what dies is started again."""
-    with errors_as_sentences(as_json=False):
+    with handle_errors(as_json=False):
         from tier_global.cli.start import run_node
         from tier_global.logs import show_logs
 
         show_logs()
-        exit_code = run_node(config, only or list(Part), parent)
+        exit_code = run_node(config, only or list(NodePart), parent)
     raise typer.Exit(exit_code)
 
 
@@ -66,7 +74,7 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
     from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listening, serve
 
-    with errors_as_sentences(as_json=False), suppress(KeyboardInterrupt):
+    with handle_errors(as_json=False), suppress(KeyboardInterrupt):
         settings = open_settings(config)
         if settings.signer_socket is None:
             fail(ExitCode.BAD_INPUT, f"{settings.file} names no signer_socket", as_json=False)
@@ -80,13 +88,13 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
 
 
 @app.command(hidden=True)
-def declare(config: ConfigOption = None, parent: ParentOption = None) -> None:
+def report_status(config: ConfigOption = None, parent: ParentOption = None) -> None:
     """Keep telling the hub how the network's sites are; a part of `start`."""
     import signal
     from contextlib import suppress
 
     from collegium.system.parent_process import die_with_parent
-    from tier_global.cli.declaring import keep_declaring
+    from tier_global.cli.declaring import report_forever
     from tier_global.cli.settings import open_settings
     from tier_global.errors import SetupError
     from tier_global.logs import show_logs
@@ -101,7 +109,7 @@ def declare(config: ConfigOption = None, parent: ParentOption = None) -> None:
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         if parent is not None:
             die_with_parent(parent)
-        keep_declaring(settings)
+        report_forever(settings)
 
 
 @app.command()
@@ -110,7 +118,7 @@ def bundle(as_json: JsonOption = False) -> None:
     from tier_global.flower.bundle import installed_bundle
 
     digest = installed_bundle()
-    finish({"bundle": digest}, digest, as_json)
+    print_result({"bundle": digest}, digest, as_json)
 
 
 @app.command()
@@ -119,7 +127,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     from tier_global.cli.settings import open_settings
     from tier_global.node.status import read_status
 
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         found = read_status(open_settings(config))
     lines = [
         f"node {found.address}, signing key {found.signer}",
@@ -139,7 +147,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
             for refused in found.refused_bundles
         ),
     ]
-    finish(found.model_dump(mode="json"), "\n".join(lines), as_json)
+    print_result(found.model_dump(mode="json"), "\n".join(lines), as_json)
 
 
 app.command("login")(member_commands.login)
@@ -149,5 +157,5 @@ app.command("leave")(member_commands.leave)
 app.command("fetch")(member_commands.fetch)
 app.command("withdraw")(member_commands.withdraw)
 app.command("rotate")(member_commands.rotate)
-app.command("hand-in")(member_commands.hand_in)
+app.command("hand-in")(member_commands.submit)
 app.add_typer(group_commands.app, name="group")

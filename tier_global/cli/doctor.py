@@ -24,8 +24,8 @@ from collegium.system.checks import (
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
-from tier_global.cli.hub_link import hub_of, token_of
-from tier_global.cli.membership import signing_key
+from tier_global.cli.hub_link import connect_hub, request_token
+from tier_global.cli.membership import load_signing_key
 from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import public_flower_key
@@ -36,22 +36,22 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.supernode.supervisor import is_running, require_free
 
 _TIMEOUT_S = 20.0
-_ADAPTERS_OF_A_ROUND = 40
+_MAX_ADAPTERS_PER_ROUND = 40
 """On the node's disk at once, at most: sixteen proposals and what is made of them."""
 
 
-def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
+def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
     """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
-    later = note if spec is None else failed
-    more_bytes = 0 if spec is None else _ADAPTERS_OF_A_ROUND * spec.manifest.file_bytes
-    found = [check_sandbox(), check_disk_space(config.file.parent, more_bytes), _bundle(config)]
+    not_ready = note if spec is None else failed
+    more_bytes = 0 if spec is None else _MAX_ADAPTERS_PER_ROUND * spec.manifest.file_bytes
+    found = [check_sandbox(), check_disk_space(config.file.parent, more_bytes), _check_bundle(config)]
     try:
-        key, deployment = signing_key(config), read_deployment(config)
+        key, deployment = load_signing_key(config), read_deployment(config)
     except SetupError as error:
         return [*found, failed("files", str(error))]
-    running = _running(config, deployment)
+    running = _check_running(config, deployment)
     found.append(
-        running or later("node", "it does not run: start it with `collegium node start`, or its unit")
+        running or not_ready("node", "it does not run: start it with `collegium node start`, or its unit")
     )
     is_admitted = False
     states = {"ok": ok, "warning": note, "failed": failed}
@@ -59,11 +59,11 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
     found += [states[each.status](f"chain's {each.name}", each.message) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
-        found.append(ok("council", council_of(chain, deployment)))
+        found.append(ok("council", describe_council(chain, deployment)))
         facts = chain.node(config.address)
         if not (is_admitted := facts.admitted):
             found.append(
-                later("admission", f"the council has not admitted {config.address}: ask the hub's admin")
+                not_ready("admission", f"the council has not admitted {config.address}: ask the hub's admin")
             )
         elif facts.signer != key.address:
             found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
@@ -74,33 +74,35 @@ def node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = T
     if with_hub:
         try:
             # What was found before a fault stays.
-            found.extend(_hub(config, key, is_admitted))
+            found.extend(_check_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
     return [*found, *inner_of(config).checks(spec, must_run=must_run)]
 
 
-def spec_of(config: NodeConfig, task: int) -> TaskSpec:
+def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
     """The spec that the chain names for a task, from the hub. Raises TierGlobalError, HubError."""
     digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
-    return TaskSpec.parse(hub_of(config, token_of(config, signing_key(config))).spec_bytes(digest))
+    return TaskSpec.parse(
+        connect_hub(config, request_token(config, load_signing_key(config))).spec_bytes(digest)
+    )
 
 
-def council_of(chain: JsonRpcChainView, deployment: Deployment) -> str:
+def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
     """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailable."""
     members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
     threshold = chain.read(int, "Council", "threshold")
     return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
 
 
-def _bundle(config: NodeConfig) -> Check:
+def _check_bundle(config: NodeConfig) -> Check:
     if (digest := installed_bundle()) in config.allowed_bundles:
         return ok("bundle", "that of the installed version is allowed")
     return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
 
 
-def _running(config: NodeConfig, deployment: Deployment) -> Check | None:
+def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
     """None where nothing runs, and nothing is in its way."""
     try:
         if not is_running(config):
@@ -112,19 +114,19 @@ def _running(config: NodeConfig, deployment: Deployment) -> Check | None:
     return ok("node", "it runs")
 
 
-def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
+def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
     with open_client(timeout_s=_TIMEOUT_S, transport=transport_of(config)) as client:
         sent_unix_s = time.time()
-        with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as answer:
-            came_unix_s = time.time()
-            tls = answer.extensions["network_stream"].get_extra_info("ssl_object")
+        with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as response:
+            received_unix_s = time.time()
+            tls = response.extensions["network_stream"].get_extra_info("ssl_object")
             certificate = tls and tls.getpeercert()
-        if not answer.is_success:
-            yield failed("hub", f"{config.hub_url} answers {answer.status_code}: tell the hub's admin")
+        if not response.is_success:
+            yield failed("hub", f"{config.hub_url} answers {response.status_code}: tell the hub's admin")
             return
-        yield _clock(answer.headers.get("Date", ""), sent_unix_s, came_unix_s)
+        yield _check_clock(response.headers.get("Date", ""), sent_unix_s, received_unix_s)
         if is_admitted:
-            token_of(config, key)
+            request_token(config, key)
         yield ok("hub", f"{config.hub_url} answers" + (", and the node can sign in" if is_admitted else ""))
         if certificate:
             begins, ends = (
@@ -137,16 +139,16 @@ def _hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Che
             )
         if config.flower_key_file is not None:
             public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
-            yield _link(client, config.link_url, public_key.decode(), is_admitted)
+            yield _check_superlink(client, config.link_url, public_key.decode(), is_admitted)
 
 
-def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
+def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check:
     try:
         hub_unix_s = parsedate_to_datetime(date).timestamp()
     except ValueError:
         return note("clock", "the hub does not say its time")
     # The hub says whole seconds, of some moment between the two.
-    ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, came_unix_s - hub_unix_s)
+    ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, received_unix_s - hub_unix_s)
     if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
         return ok("clock", "it agrees with the hub's")
     return (note if abs(ahead_s) <= MAX_CLOCK_SKEW_S else failed)(
@@ -154,15 +156,17 @@ def _clock(date: str, sent_unix_s: float, came_unix_s: float) -> Check:
     )
 
 
-def _link(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:
+def _check_superlink(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:
     """Unsigned, so it changes nothing: the proxy refuses an unknown key, the SuperLink a known one."""
     path = f"{url.rstrip('/')}/v1/fleet/get-run"
-    with client.stream("POST", path, headers={"flwr-public-key": public_key}) as answer:
-        is_of_proxy = answer.headers.get("Content-Type", "").startswith("text/html")
-    if answer.status_code == httpx.codes.UNAUTHORIZED and is_of_proxy:
+    with client.stream("POST", path, headers={"flwr-public-key": public_key}) as response:
+        is_from_proxy = response.headers.get("Content-Type", "").startswith("text/html")
+    if response.status_code == httpx.codes.UNAUTHORIZED and is_from_proxy:
         return (failed if is_admitted else note)(
             "Flower", "the hub does not know this node's Flower key yet; it learns it after the admission"
         )
-    if is_of_proxy or answer.status_code == httpx.codes.NOT_FOUND or answer.is_server_error:
-        return failed("Flower", f"no SuperLink answers at {url} ({answer.status_code}): tell the hub's admin")
+    if is_from_proxy or response.status_code == httpx.codes.NOT_FOUND or response.is_server_error:
+        return failed(
+            "Flower", f"no SuperLink answers at {url} ({response.status_code}): tell the hub's admin"
+        )
     return ok("Flower", "the hub's proxy lets this node through to the SuperLink")

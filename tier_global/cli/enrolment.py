@@ -7,8 +7,8 @@ the fingerprint of the NVFlare certificate.
 from contracts.digests import sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
-from tier_global.cli.hub_link import hub_of
-from tier_global.cli.membership import signing_key
+from tier_global.cli.hub_link import connect_hub
+from tier_global.cli.membership import load_signing_key
 from tier_global.errors import NodeRefusal
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
@@ -35,7 +35,7 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
     statement = Enrolment.parse(
         {
             "node": config.address,
-            "signer": signing_key(config).address,
+            "signer": load_signing_key(config).address,
             "network": invite.network,
             "flower_key": flower_key.decode(),
             "certificate": certificate,
@@ -43,5 +43,7 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
         }
     )
     domain = read_deployment(config).registry_domain
-    number = hub_of(config, None).enrol(invite.secret, statement, statement.sign(domain, account.reveal()))
+    number = connect_hub(config, None).enrol(
+        invite.secret, statement, statement.sign(domain, account.reveal())
+    )
     return number, statement.check_number(domain)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tier_global.cli.member_commands import OwnerKeyOption
-from tier_global.cli.output import ConfigOption, JsonOption, errors_as_sentences, finish
+from tier_global.cli.output import ConfigOption, JsonOption, handle_errors, print_result
 
 if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
@@ -57,14 +57,14 @@ class Group:
 @app.command()
 def show(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Show the owner and the payee of this node's group, and whether its pay is held."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from tier_global.cli.settings import open_settings
         from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
 
         settings = open_settings(config)
         group = _read_group(JsonRpcChainView(settings.rpc_url, read_deployment(settings)), settings.address)
-    finish(asdict(group), group.describe(), as_json)
+    print_result(asdict(group), group.describe(), as_json)
 
 
 @app.command()
@@ -80,12 +80,12 @@ def consent(
     as_json: JsonOption = False,
 ) -> None:
     """Let the council admit a node to your group, once. It shares your seat and can lose your points."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from contracts.protocol.messages import GroupConsent
 
         fields = {"member": node, "signer": signer or node}
         group = _send("consent", GroupConsent, fields, expires_in_s, config, owner_key_file, payer_key_file)
-    finish(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.", as_json)
+    print_result(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.", as_json)
 
 
 @app.command("set-payee")
@@ -97,12 +97,12 @@ def set_payee(
     as_json: JsonOption = False,
 ) -> None:
     """Direct your group's pay to another account."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from contracts.protocol.messages import PayeeChange
 
         fields = {"payee": payee}
         group = _send("changePayee", PayeeChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
-    finish(asdict(group), group.describe(), as_json)
+    print_result(asdict(group), group.describe(), as_json)
 
 
 @app.command()
@@ -114,12 +114,12 @@ def transfer(
     as_json: JsonOption = False,
 ) -> None:
     """Make another node of your group its owner and payee. Only the new owner can undo this."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from contracts.protocol.messages import OwnerChange
 
         fields = {"owner": to}
         group = _send("changeOwner", OwnerChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
-    finish(asdict(group), group.describe(), as_json)
+    print_result(asdict(group), group.describe(), as_json)
 
 
 def _read_group(chain: "JsonRpcChainView", node: str) -> Group:

@@ -7,11 +7,11 @@ from tier_global.node.factory import read_deployment, transport_of
 from tier_global.rounds.hub_client import HttpHub
 
 
-def hub_of(config: NodeConfig, token: str | None) -> HttpHub:
+def connect_hub(config: NodeConfig, token: str | None) -> HttpHub:
     """The hub, in the name of a token. Raises SetupError."""
     return HttpHub(config.hub_url, token, transport_of(config))
 
 
-def token_of(config: NodeConfig, key: SigningKey) -> str:
+def request_token(config: NodeConfig, key: SigningKey) -> str:
     """An operator's token, by signing in. Raises SetupError, and as ``sign_in``."""
     return sign_in(config.hub_url, config.address, read_deployment(config), key, transport_of(config))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, errors_as_sentences, fail, finish
+from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, fail, handle_errors, print_result
 
 if TYPE_CHECKING:
     from tier_global.cli.membership import Member
@@ -50,13 +50,13 @@ def login(
     as_json: JsonOption = False,
 ) -> None:
     """Sign in with the node's key, for a token of its operator that lasts an hour."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from tier_global.keys import write_private
 
         with _signed_in(config) as (settings, token):
             node = settings.address
         write_private(out, token)
-    finish({"node": node, "file": str(out)}, f"an operator's token is in {out}", as_json)
+    print_result({"node": node, "file": str(out)}, f"an operator's token is in {out}", as_json)
 
 
 def approve(
@@ -75,35 +75,35 @@ def approve(
 ) -> None:
     """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
     from collegium.system.checks import all_pass, format_checks
-    from tier_global.cli.membership import signing_key
+    from tier_global.cli.membership import load_signing_key
     from tier_global.node.factory import inner_of
 
-    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
-        key = signing_key(settings)
-        offer = member.offer(task, key, spec_file)
+    with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
+        key = load_signing_key(settings)
+        review = member.review_task(task, key, spec_file)
         if doctor:
-            from tier_global.cli.doctor import node_checks
+            from tier_global.cli.doctor import run_node_checks
 
             typer.echo("asking the hospitals whether they can do it …", err=True)
-            found = node_checks(settings, offer.spec, with_hub=payer_key_file is None)
+            found = run_node_checks(settings, review.spec, with_hub=payer_key_file is None)
             typer.echo(format_checks(found), err=True)
             if not all_pass(found):
                 fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
         policy = inner_of(settings).network_policy()
-        typer.echo(offer.text(), err=True)
+        typer.echo(review.describe(), err=True)
         if not yes:
             typer.echo("Approve these terms? [y/N] ", err=True, nl=False)
             if sys.stdin.readline().strip().lower() not in ("y", "yes"):
                 fail(ExitCode.REFUSED, "nothing was signed; answer y, or give --yes", as_json)
-        approval = member.approve(offer, policy, key, _expiry_unix_s(expires_in_s))
-    finish(
+        approval = member.approve(review, policy, key, _expiry_unix_s(expires_in_s))
+    print_result(
         {
-            "name": offer.name,
-            "terms": offer.terms.model_dump(mode="json"),
+            "name": review.name,
+            "terms": review.terms.model_dump(mode="json"),
             "policy": policy.model_dump(mode="json", by_alias=True),
             **approval.model_dump(mode="json"),
         },
-        f"{approval.node} approves task {task} ({offer.name}, terms {approval.terms_digest})"
+        f"{approval.node} approves task {task} ({review.name}, terms {approval.terms_digest})"
         + ("" if payer_key_file else ", once the hub has relayed it"),
         as_json,
     )
@@ -118,18 +118,18 @@ def revoke(
     as_json: JsonOption = False,
 ) -> None:
     """Take the approval of a task back: the node stops at once, also in a round that is open."""
-    from tier_global.cli.membership import signing_key
+    from tier_global.cli.membership import load_signing_key
 
-    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+    with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
         typer.echo(
             "Warning: once the chain shows the revocation, the node begins no more work for "
             f"task {task}. If it has a seat in an open round, that can count as silence: a fault, and in a "
             "task with money a fine of 1 % of the collateral.",
             err=True,
         )
-        message = member.revoke(task, signing_key(settings), _expiry_unix_s(expires_in_s))
+        message = member.revoke(task, load_signing_key(settings), _expiry_unix_s(expires_in_s))
     words = f"the chain shows that {message.node} no longer approves task {task}"
-    finish(message.model_dump(mode="json"), words, as_json)
+    print_result(message.model_dump(mode="json"), words, as_json)
 
 
 def leave(
@@ -140,11 +140,11 @@ def leave(
     as_json: JsonOption = False,
 ) -> None:
     """Take back the approvals of all tasks that are not over, unless the node has a seat in an open round."""
-    from tier_global.cli.membership import signing_key
+    from tier_global.cli.membership import load_signing_key
 
-    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
-        tasks = member.leave(signing_key(settings), _expiry_unix_s(expires_in_s))
-    finish(
+    with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
+        tasks = member.leave(load_signing_key(settings), _expiry_unix_s(expires_in_s))
+    print_result(
         {"node": settings.address, "revoked": tasks},
         f"{settings.address} approves no task any more; you can stop the node. Keep its key, to which points "
         "and collateral are paid. Once your pay has arrived (it is held while a group's owner is dismissed), "
@@ -160,10 +160,10 @@ def fetch(
     as_json: JsonOption = False,
 ) -> None:
     """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from collegium.http.ca_bundle import load_ssl_context
         from collegium.system.privileges import create_folders, require_root_only
-        from tier_global.cli.hub_link import hub_of
+        from tier_global.cli.hub_link import connect_hub
         from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
         from tier_global.rounds.files import MAX_ARTIFACT_BYTES
@@ -171,7 +171,7 @@ def fetch(
         with _signed_in(config) as (settings, token):
             facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
             # Both load certificates that the settings name, and keep them: root must not read those files.
-            hub = hub_of(settings, token)
+            hub = connect_hub(settings, token)
             load_ssl_context()
         if facts.parent_digest == facts.terms.initial_adapter_digest:
             words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
@@ -181,7 +181,7 @@ def fetch(
         require_root_only(out)
         hub.download(facts.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
         hub.download(facts.parent_digest, adapter, MAX_ARTIFACT_BYTES)
-    finish(
+    print_result(
         {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
         f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "
         f"({facts.parent_digest}); `collegium local chat` and `export` take it with --task {spec}",
@@ -200,18 +200,18 @@ def withdraw(
     as_json: JsonOption = False,
 ) -> None:
     """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from collegium.client.api import Client
-        from tier_global.cli.withdrawal import round_named, words_of
+        from tier_global.cli.withdrawal import format_withdrawal, resolve_round
         from tier_global.node.factory import transport_of
 
         with (
             _signed_in(config) as (settings, token),
             Client(settings.hub_url, token, transport=transport_of(settings)) as hub,
         ):
-            number, first = round_named(hub, task, first_round)
+            number, first = resolve_round(hub, task, first_round)
             found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
-    finish(found.model_dump(mode="json"), format_checks(found), as_json)
+    print_result(found.model_dump(mode="json"), format_checks(found), as_json)
 
 
 def rotate(
@@ -233,13 +233,13 @@ def rotate(
     """Replace the signing key, in the name of the node's own account."""
     from tier_global.keys import create_key, read_key
 
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         given = None if owner_key_file is None else read_key(owner_key_file)
-    with _member(config, token_file, payer_key_file, as_json) as (member, settings):
+    with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
         owner = given or read_key(settings.key_file)
         new_key = read_key(new_key_file) if new_key_file.exists() else create_key(new_key_file)
         message = member.rotate(new_key.address, owner, _expiry_unix_s(expires_in_s))
-    finish(
+    print_result(
         {**message.model_dump(mode="json"), "key_file": str(new_key_file)},
         f"the chain shows {message.signer} as the signing key of {message.node}; "
         f"set key_file in {settings.file} to {new_key_file.resolve()} and start the node "
@@ -248,22 +248,24 @@ def rotate(
     )
 
 
-def hand_in(
+def submit(
     task: TaskOption,
     payer_key_file: Annotated[Path, _PAYER],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Send the node's recorded answer of the present phase straight to the chain, without the hub."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from tier_global.cli import submit as direct
         from tier_global.cli.settings import open_settings
         from tier_global.keys import read_key
 
         payer = read_key(payer_key_file)
-        done = direct.hand_in(open_settings(config), task, payer)
+        done = direct.submit_recorded_message(open_settings(config), task, payer)
     how = "already" if done.transaction is None else f"by transaction {done.transaction}"
-    finish(asdict(done), f"the {done.kind} for round {done.round} of task {task} is on chain {how}", as_json)
+    print_result(
+        asdict(done), f"the {done.kind} for round {done.round} of task {task} is on chain {how}", as_json
+    )
 
 
 def _expiry_unix_s(expires_in_s: int) -> int:
@@ -271,14 +273,14 @@ def _expiry_unix_s(expires_in_s: int) -> int:
 
 
 @contextmanager
-def _member(
+def _open_member(
     config: Path | None, token_file: Path | None, payer_key_file: Path | None, as_json: bool
 ) -> "Iterator[tuple[Member, NodeConfig]]":
     """The node that a command speaks for."""
-    with errors_as_sentences(as_json):
+    with handle_errors(as_json):
         from collegium.system.text_file import read_text
-        from tier_global.cli.hub_link import hub_of, token_of
-        from tier_global.cli.membership import Member, signing_key
+        from tier_global.cli.hub_link import connect_hub, request_token
+        from tier_global.cli.membership import Member, load_signing_key
         from tier_global.cli.settings import open_settings
         from tier_global.keys import read_key
 
@@ -286,16 +288,16 @@ def _member(
         payer = None if payer_key_file is None else read_key(payer_key_file)
         token = None if token_file is None or payer else read_text(token_file).strip()
         settings = open_settings(config)
-        relayer = payer or hub_of(settings, token or token_of(settings, signing_key(settings)))
-        yield Member.of(settings, relayer), settings
+        relayer = payer or connect_hub(settings, token or request_token(settings, load_signing_key(settings)))
+        yield Member.from_config(settings, relayer), settings
 
 
 @contextmanager
 def _signed_in(config: Path | None) -> "Iterator[tuple[NodeConfig, str]]":
     """Yield the settings and an operator's token as the node's user; afterwards root writes its own files."""
-    from tier_global.cli.hub_link import token_of
-    from tier_global.cli.membership import signing_key
+    from tier_global.cli.hub_link import request_token
+    from tier_global.cli.membership import load_signing_key
     from tier_global.cli.settings import settings_as_owner
 
     with settings_as_owner(config) as (settings, _):
-        yield settings, token_of(settings, signing_key(settings))
+        yield settings, request_token(settings, load_signing_key(settings))

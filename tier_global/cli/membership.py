@@ -38,7 +38,7 @@ _FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
 
 
 @dataclass(frozen=True)
-class Money:
+class TaskFunding:
     """What the treasury holds and asks for a task, in base units of ``token``; ``payee`` gets the pay."""
 
     token: str
@@ -48,18 +48,18 @@ class Money:
 
 
 @dataclass(frozen=True)
-class Offer:
+class TaskReview:
     """A task as the chain has it, for a person to approve."""
 
     task: int
     name: str
     terms: Terms
-    money: Money | None
+    money: TaskFunding | None
     spec: TaskSpec
     foreign_owner: str | None = None
     """The owner of the node's group, if that is another node."""
 
-    def text(self) -> str:
+    def describe(self) -> str:
         """The purpose, the terms in ten sentences, and the amounts."""
         money = self.money
         sentences = self.terms.sentences(f"{money.collateral:,} base units" if money else None)
@@ -93,7 +93,7 @@ class Member:
     relayer: HttpHub | SigningKey
 
     @classmethod
-    def of(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
+    def from_config(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
         """The node of ``config``. Raises SetupError."""
         deployment = read_deployment(config)
         return cls(
@@ -103,7 +103,7 @@ class Member:
             relayer=relayer,
         )
 
-    def offer(self, task: int, key: SigningKey, spec_file: Path | None) -> Offer:
+    def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
         """What there is to approve, if this node can. Raises InvalidTaskSpec, SetupError and OSError too."""
         facts = self.chain.task(task)
         if facts.is_over:
@@ -119,7 +119,7 @@ class Member:
                     f"the contract {terms.gate} decides who has a seat in task {task}, "
                     "and it is not the treasury of your deployment file",
                 )
-            money = Money(
+            money = TaskFunding(
                 token=self.chain.read(str, "Treasury", "token"),
                 pool=self.chain.read(int, "Treasury", "fundedOf", task),
                 collateral=self.chain.read(int, "Treasury", "collateral"),
@@ -129,19 +129,23 @@ class Member:
         if spec.initial_adapter_digest != terms.initial_adapter_digest:
             raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
         owner = self.chain.read(str, "Registry", "ownerOf", node.group)
-        return Offer(task, printable(spec.name), terms, money, spec, None if owner == self.address else owner)
+        return TaskReview(
+            task, printable(spec.name), terms, money, spec, None if owner == self.address else owner
+        )
 
-    def approve(self, offer: Offer, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int) -> Approval:
+    def approve(
+        self, review: TaskReview, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int
+    ) -> Approval:
         """Approve exactly the terms that were shown, under a policy."""
         approval = Approval(
             node=self.address,
-            task=offer.task,
-            terms_digest=offer.terms.digest,
+            task=review.task,
+            terms_digest=review.terms.digest,
             policy_digest=policy.digest,
             nonce=self.chain.read(int, "Tasks", "nonces", self.address),
             expiry_unix_s=expiry_unix_s,
         )
-        self._hand_in(approval, key)
+        self._submit(approval, key)
         return approval
 
     def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
@@ -151,8 +155,8 @@ class Member:
         self._require_signing_key(key)
         nonce = self.chain.read(int, "Tasks", "nonces", self.address)
         revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=expiry_unix_s)
-        self._hand_in(revocation, key)
-        self._await("revocation", lambda: self.address not in self.chain.task(task).approved)
+        self._submit(revocation, key)
+        self._wait_for_chain("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation
 
     def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
@@ -180,8 +184,8 @@ class Member:
             raise NodeRefusal("same_key", f"{signer} is this node's signing key already")
         nonce = self.chain.read(int, "Registry", "nonces", self.address)
         rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=expiry_unix_s)
-        self._hand_in(rotation, owner_key)
-        self._await("rotation", lambda: self.chain.node(self.address).signer == signer)
+        self._submit(rotation, owner_key)
+        self._wait_for_chain("rotation", lambda: self.chain.node(self.address).signer == signer)
         return rotation
 
     def _spec_bytes(self, digest: str, file: Path | None) -> bytes:
@@ -205,7 +209,7 @@ class Member:
                 "name the file of the account's key with --owner-key-file",
             )
 
-    def _hand_in(self, message: NodeMessage, key: SigningKey) -> None:
+    def _submit(self, message: NodeMessage, key: SigningKey) -> None:
         deployment = self.deployment
         contract, function = _FUNCTION[type(message)]
         domain = deployment.tasks_domain if contract == "Tasks" else deployment.registry_domain
@@ -219,7 +223,7 @@ class Member:
         except ContractRevertError as error:
             raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.reason}") from error
 
-    def _await(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
+    def _wait_for_chain(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
         """The hub may take a message and never relay it."""
 
         def look() -> None:
@@ -232,6 +236,6 @@ class Member:
         patiently(look, ChainUnavailable, BLOCK_PATIENCE_S)
 
 
-def signing_key(config: NodeConfig) -> SigningKey:
+def load_signing_key(config: NodeConfig) -> SigningKey:
     """The node's signing key. Raises UnsafeKeyFile."""
     return read_key(config.key_file, config.wallet)

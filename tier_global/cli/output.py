@@ -21,7 +21,7 @@ ConfigOption = Annotated[
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")]
 
 
-class Part(StrEnum):
+class NodePart(StrEnum):
     """What ``collegium node start`` runs."""
 
     SIGNER = "signer"
@@ -38,7 +38,7 @@ class ExitCode(IntEnum):
     REFUSED = 3
 
 
-def finish(data: Mapping[str, object], sentence: str, as_json: bool) -> None:
+def print_result(data: Mapping[str, object], sentence: str, as_json: bool) -> None:
     """Say what was done."""
     if as_json:
         typer.echo(json.dumps({"ok": True, "data": data}))
@@ -55,7 +55,7 @@ def fail(code: ExitCode, sentence: str, as_json: bool) -> NoReturn:
 
 
 @contextmanager
-def errors_as_sentences(as_json: bool) -> Iterator[None]:
+def handle_errors(as_json: bool) -> Iterator[None]:
     """What goes wrong becomes a sentence and an exit code."""
     from collegium.client.errors import HubRejectedError, HubUnavailableError
     from contracts.errors import ProtocolError

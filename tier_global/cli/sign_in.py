@@ -30,12 +30,12 @@ def sign_in(
         HubRejectedError, HubUnavailableError: the hub does not give a token.
     """
     with Session(url, None, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
-        asked = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
-        if domain_of(asked.url) != domain_of(url):
+        challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
+        if domain_of(challenge.url) != domain_of(url):
             raise NodeRefusal(
-                "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(asked.url)}"
+                "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(challenge.url)}"
             )
-        if abs(ahead_s := time.time() - asked.issued_unix_s) > MAX_CLOCK_SKEW_S:
+        if abs(ahead_s := time.time() - challenge.issued_unix_s) > MAX_CLOCK_SKEW_S:
             raise NodeRefusal("wrong_time", describe_clock_skew(f"the hub at {domain_of(url)}", ahead_s))
         try:
             message = SignIn(
@@ -44,11 +44,11 @@ def sign_in(
                 signer=key.address,
                 chain_id=deployment.chain_id,
                 registry=deployment.registry,
-                nonce=asked.nonce,
-                issued_unix_s=asked.issued_unix_s,
-                expires_unix_s=asked.expires_unix_s,
+                nonce=challenge.nonce,
+                issued_unix_s=challenge.issued_unix_s,
+                expires_unix_s=challenge.expires_unix_s,
             )
         except InvalidMessage as error:
             raise NodeRefusal("bad_challenge", str(error)) from error
-        body = {"nonce": asked.nonce, "signature": message.sign(key.reveal())}
+        body = {"nonce": challenge.nonce, "signature": message.sign(key.reveal())}
         return parse_response(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

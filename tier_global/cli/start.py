@@ -9,7 +9,7 @@ from pathlib import Path
 from collegium.system.parent_process import die_with_parent
 from collegium.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
-from tier_global.cli.output import Part
+from tier_global.cli.output import NodePart
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key
@@ -22,10 +22,10 @@ from tier_global.supernode.supervisor import keep_up, require_free, running_alon
 _SERVER = "the network's server"
 
 
-def run_node(given: Path | None, parts: Collection[Part], parent: int | None) -> int:
+def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
     """Keep the parts up until a signal says stop, or ``parent`` ends; the exit code. Raises SetupError."""
     with settings_as_owner(given) as (config, user):
-        server_kit = config.server_kit if Part.SERVER in parts else None
+        server_kit = config.server_kit if NodePart.SERVER in parts else None
     # Not config.file: its links are resolved, so the node's user could make it any path.
     file = find_settings("node", given)
     commands: dict[str, list[str]] = {}
@@ -33,35 +33,38 @@ def run_node(given: Path | None, parts: Collection[Part], parent: int | None) ->
         _require_kit(server_kit, user)
         kit = ("--kit", str(server_kit))
         commands[_SERVER] = [*INNER_COMMAND, "serve", *kit, "--exit-with-parent", str(os.getpid())]
-    others = [f"--only={part}" for part in parts if part is not Part.SERVER]
+    others = [f"--only={part}" for part in parts if part is not NodePart.SERVER]
     if commands and user is not None:
         # Only root can start both users' processes; each of the two becomes its folder's owner.
         if others:
-            commands["the node"] = [*_own("start", file), *others]
+            commands["the node"] = [*_node_command("start", file), *others]
         return keep_up(commands, os.environ)
     config = open_settings(file)
     if parent is not None:
         # Not before: the kernel forgets it when a process becomes another user's.
         die_with_parent(parent)
     read_deployment(config)
-    if Part.SIGNER in parts or config.signer_socket is None:
+    if NodePart.SIGNER in parts or config.signer_socket is None:
         read_key(config.key_file)
-    if Part.SIGNER in parts and config.signer_socket is not None:
-        commands["the signer"] = _own("signer", config.file)
+    if NodePart.SIGNER in parts and config.signer_socket is not None:
+        commands["the signer"] = _node_command("signer", config.file)
     # It signs in, so it runs beside whichever part has the key.
-    if config.declares_status and (Part.SUPERNODE if config.signer_socket is None else Part.SIGNER) in parts:
-        commands["what declares the status"] = _own("declare", config.file)
-    if Part.SUPERNODE not in parts:
+    if (
+        config.declares_status
+        and (NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER) in parts
+    ):
+        commands["what declares the status"] = _node_command("declare", config.file)
+    if NodePart.SUPERNODE not in parts:
         if not commands:
             raise SetupError(
                 f"{config.file} has no signer_socket or no server_kit: there is nothing to start"
             )
         return keep_up(commands, os.environ)
     with running_alone(config):
-        return _with_supernode(config, commands)
+        return _run_with_supernode(config, commands)
 
 
-def _with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
+def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
     require_confinement()
     if config.flower_key_file is not None:
         public_flower_key(config.flower_key_file)
@@ -81,7 +84,7 @@ def _with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
         shutil.rmtree(scratch_folder, ignore_errors=True)
 
 
-def _own(command: str, file: Path) -> list[str]:
+def _node_command(command: str, file: Path) -> list[str]:
     options = ("--config", str(file), "--parent", str(os.getpid()))
     return [sys.executable, "-P", "-m", "tier_global.cli", command, *options]
 

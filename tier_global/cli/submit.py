@@ -18,7 +18,7 @@ _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "re
 
 
 @dataclass(frozen=True)
-class HandedIn:
+class Submission:
     """Which answer is on chain now; ``transaction`` is None if it was there before."""
 
     task: int
@@ -27,7 +27,7 @@ class HandedIn:
     transaction: str | None
 
 
-def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
+def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) -> Submission:
     """Send the answer in a transaction of ``payer``, and wait for its block.
 
     Raises:
@@ -39,7 +39,7 @@ def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
     chain = JsonRpcChainView(config.rpc_url, deployment)
     round_number = chain.task(task).rounds_requested
     with open_record(config) as record:
-        message = _recorded(record, task, round_number, chain.round(task, round_number))
+        message = _find_recorded_message(record, task, round_number, chain.round(task, round_number))
     signature = [] if isinstance(message, Opening | Reveal) else [signer_of(config, deployment).sign(message)]
     data = calldata("Rounds", _FUNCTION[type(message)], message, *signature)
     kind = type(message).__name__.lower()
@@ -49,10 +49,10 @@ def hand_in(config: NodeConfig, task: int, payer: SigningKey) -> HandedIn:
         if error.reason != "AlreadySent":
             raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.reason}") from error
         transaction = None
-    return HandedIn(task, round_number, kind, transaction)
+    return Submission(task, round_number, kind, transaction)
 
 
-def _recorded(
+def _find_recorded_message(
     record: NodeRecord, task: int, round_number: int, facts: RoundView
 ) -> Proposal | Opening | Commit | Reveal | Attestation:
     key = task, round_number, facts.context

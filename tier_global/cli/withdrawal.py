@@ -6,7 +6,7 @@ from contracts.digests import is_digest
 from tier_global.errors import SetupError
 
 
-def round_named(hub: Client, task: str, first_round: str) -> tuple[int, int]:
+def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
     """The numbers of task and round. A hospital knows only the digests of the spec and of the parent.
 
     Raises:
@@ -31,7 +31,7 @@ def round_named(hub: Client, task: str, first_round: str) -> tuple[int, int]:
     return found[0]
 
 
-def words_of(found: WithdrawalResponse) -> str:
+def format_withdrawal(found: WithdrawalResponse) -> str:
     """The hub's answer, for a person."""
     head = (
         f"withdrawal {found.id}: {found.records} records, task {found.task}, from round {found.first_round}"

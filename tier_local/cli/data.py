@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.cli.output import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 
@@ -47,7 +47,7 @@ def check(
     from tier_local.data.row_files import RowFile
     from tier_local.data.task_files import read_task
 
-    with telling(as_json):
+    with handle_errors(as_json):
         spec, folder = read_task(task, model_cache)
         named = parse_column_options(column or ())
         layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
@@ -62,7 +62,7 @@ def check(
 
         require_fits_context(spec, folder)
         checker = DataChecker(spec.data, load_tokenizer(folder))
-        checked = checker.check(layouts, _say_progress)
+        checked = checker.check(layouts, _print_progress)
         if not checked.lines:
             facts = build_check_report(layouts, spec.data, checked, None)
             raise InvalidInputError(f"no record is usable\n{format_check_report(facts)}")
@@ -82,10 +82,10 @@ def check(
         record,
         "",
     ]
-    finish(facts | {"shown": record}, "\n".join(words), as_json)
+    print_result(facts | {"shown": record}, "\n".join(words), as_json)
 
 
-def _say_progress(records: int) -> None:
+def _print_progress(records: int) -> None:
     """On one line of a terminal; a log needs none of it."""
     if sys.stderr.isatty():
         typer.echo(f"{records} records\r", nl=False, err=True)

@@ -202,7 +202,7 @@ def _job_options(options: argparse.Namespace) -> commands.JobOptions:
     )
 
 
-def named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict[str, Path]:
+def parse_named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict[str, Path]:
     """Files by the names that an option gives them, none of which is ``taken``.
 
     Raises:
@@ -250,7 +250,7 @@ def _train(options: argparse.Namespace) -> None:
 
 
 def _evaluate(options: argparse.Namespace) -> None:
-    candidates = named_files(options.candidate, "--candidate", taken=[PARENT])
+    candidates = parse_named_files(options.candidate, "--candidate", taken=[PARENT])
     with _followed(options.out):
         commands.evaluate(_job_options(options), candidates)
 

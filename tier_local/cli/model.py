@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.cli.output import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 
 model_app = typer.Typer(
@@ -27,13 +27,15 @@ def add(
     """Take a base model into the cache, and say its digest, which tasks name."""
     from tier_local.training import model_cache as models
 
-    with telling(as_json):
+    with handle_errors(as_json):
         wanted = models.parse_model_name(source, model_cache)
         if (wanted.kind == "folder") != (at is not None):
             raise InvalidInputError("--at says where a folder:NAME is; other sources have none")
         digest = models.add(wanted, model_cache, at)
     folder = models.model_path(digest, model_cache)
-    finish({"digest": digest, "folder": str(folder)}, f"{wanted} is in {folder}\ndigest {digest}", as_json)
+    print_result(
+        {"digest": digest, "folder": str(folder)}, f"{wanted} is in {folder}\ndigest {digest}", as_json
+    )
 
 
 @model_app.command(name="list")
@@ -43,4 +45,4 @@ def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
 
     known = known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]
-    finish({"models": known}, "\n".join(lines) or f"no base model is in {model_cache}", as_json)
+    print_result({"models": known}, "\n".join(lines) or f"no base model is in {model_cache}", as_json)

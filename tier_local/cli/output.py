@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")]
 
 
-def finish(data: Mapping[str, object], words: str, as_json: bool) -> None:
+def print_result(data: Mapping[str, object], words: str, as_json: bool) -> None:
     """Say what was found or done."""
     if as_json:
         typer.echo(json.dumps({"ok": True, "data": data}))
@@ -34,7 +34,7 @@ def fail(code: ExitCode, words: str, as_json: bool, data: Mapping[str, object] |
 
 
 @contextmanager
-def telling(as_json: bool) -> Iterator[None]:
+def handle_errors(as_json: bool) -> Iterator[None]:
     """End the command with one sentence where an error of the block is none of the program."""
     try:
         yield

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, fail, finish
+from tier_local.cli.output import JsonOption, fail, print_result
 from tier_local.errors import ExitCode
 
 if TYPE_CHECKING:
@@ -30,10 +30,10 @@ SpecOption = Annotated[
 @policy_app.command()
 def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
     """Say whether a policy is valid and safe where it lies, and, with --spec, whether it permits the task."""
-    policy = _policy(file, as_json)
+    policy = _load_policy(file, as_json)
     data = {"site": policy.site, "digest": policy.digest}
     _require_permitted(file, policy, spec, as_json)
-    finish(data, f"{file} is a policy of {policy.site}; its digest is {policy.digest}", as_json)
+    print_result(data, f"{file} is a policy of {policy.site}; its digest is {policy.digest}", as_json)
 
 
 @policy_app.command()
@@ -41,23 +41,23 @@ def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption =
     """Say in words what a policy permits, and, with --spec, why it would refuse the task."""
     from tier_local.policy.description import describe_policy
 
-    policy = _policy(file, as_json)
+    policy = _load_policy(file, as_json)
     words = describe_policy(policy)
     if not as_json:
         typer.echo("\n".join(words))
     _require_permitted(file, policy, spec, as_json)
     data = {"site": policy.site, "digest": policy.digest, "permits": words}
-    finish(data, "this task is permitted now" if spec is not None else "", as_json)
+    print_result(data, "this task is permitted now" if spec is not None else "", as_json)
 
 
 @egress_app.command()
 def show(folder: StateArgument, as_json: JsonOption = False) -> None:
     """List what left and what was begun, oldest first, and the newest row's hash to write down."""
-    rows = _rows(folder, as_json)
+    rows = _load_rows(folder, as_json)
     head = rows[-1].hash if rows else None
-    lines = [*(_line(row) for row in rows), f"{len(rows)} rows, the newest row's hash is {head}"]
+    lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, the newest row's hash is {head}"]
     data = {"rows": [row.model_dump(mode="json") for row in rows], "head": head}
-    finish(data, "\n".join(lines), as_json)
+    print_result(data, "\n".join(lines), as_json)
 
 
 @egress_app.command()
@@ -65,7 +65,7 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
     """Find rows that were edited, dropped, inserted or reordered; exit code 1 when there are any."""
     from tier_local.policy.egress import verify_log
 
-    rows = _rows(folder, as_json)
+    rows = _load_rows(folder, as_json)
     try:
         found = verify_log(folder, rows)
     except (OSError, ValueError) as error:
@@ -75,7 +75,7 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
         words = "\n".join(f"{each.kind}: {each.sentence}" for each in found)
         fail(ExitCode.FAILED, words, as_json, {"tampering": tampering})
     head = rows[-1].hash if rows else None
-    finish({"rows": len(rows), "head": head}, f"{len(rows)} rows are as they were written", as_json)
+    print_result({"rows": len(rows), "head": head}, f"{len(rows)} rows are as they were written", as_json)
 
 
 def _become_owner(path: Path, as_json: bool) -> None:
@@ -87,7 +87,7 @@ def _become_owner(path: Path, as_json: bool) -> None:
         fail(ExitCode.BAD_INPUT, str(error), as_json)
 
 
-def _policy(file: Path, as_json: bool) -> "Policy":
+def _load_policy(file: Path, as_json: bool) -> "Policy":
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import read_policy
 
@@ -101,13 +101,13 @@ def _policy(file: Path, as_json: bool) -> "Policy":
 def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_json: bool) -> None:
     if spec_file is None:
         return
-    found = list(_refusals(file, policy, spec_file, as_json))
+    found = list(_find_refusals(file, policy, spec_file, as_json))
     if found:
         words = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in found)
         fail(ExitCode.REFUSED, words, as_json, {"rules": [each.rule.value for each in found]})
 
 
-def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
+def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
     """What refuses training on a task now: all but what depends on the records and on what was spent."""
     from collegium.system.text_file import read_text
     from contracts.errors import ProtocolError
@@ -126,7 +126,7 @@ def _refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "
     yield from find_refusals(policy, WorkRequest.from_spec(spec, "train", data_folder=None), time.time())
 
 
-def _rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
+def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
     from tier_local.policy.egress import read_rows
 
     _become_owner(folder, as_json)
@@ -138,7 +138,7 @@ def _rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
         fail(ExitCode.FAILED, f"{folder}: {error}", as_json)
 
 
-def _line(row: "EgressRow") -> str:
+def _format_row(row: "EgressRow") -> str:
     from tier_local.policy.egress import TrainingEvent
 
     entry = row.entry

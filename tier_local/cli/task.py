@@ -7,7 +7,7 @@ import typer
 
 from collegium.system.files import atomic_write
 from tier_local.cli.data import ColumnOption, FilesArgument
-from tier_local.cli.output import JsonOption, finish, telling
+from tier_local.cli.output import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 
@@ -33,7 +33,7 @@ def draft(
     from tier_local.data.row_files import RowFile
     from tier_local.training import model_cache as models
 
-    with telling(as_json):
+    with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
             raise InvalidInputError(f"--out {out}: a new file is needed, with a name that ends with .toml")
         named = parse_column_options(column or ())
@@ -48,7 +48,7 @@ def draft(
 
         text = drafts.build_draft(source, folder, load_tokenizer(folder), layouts)
         atomic_write(out, text.encode())
-    finish(
+    print_result(
         {"draft": str(out)},
         f"{out} is written; read it, and then: collegium task init-adapter --draft {out} "
         f"--model-cache {model_cache} --out FOLDER; `collegium task create` can do that too",
@@ -69,11 +69,11 @@ def init_adapter(
     from tier_local.runners import commands
     from tier_local.training.model_cache import model_path
 
-    with telling(as_json):
+    with handle_errors(as_json):
         spec = commands.init_adapter(draft, model_cache, out)
     task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
     memory_bytes, core_s = estimate_step_cost(spec, model_path(spec.base_model.digest, model_cache))
-    finish(
+    print_result(
         {
             "task": str(task),
             "digest": spec.digest,

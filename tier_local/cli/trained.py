@@ -12,7 +12,7 @@ import typer
 
 from contracts.sanitize import readable
 from tier_local.cli.data import ColumnOption
-from tier_local.cli.output import JsonOption, finish, progress_bars, telling
+from tier_local.cli.output import JsonOption, handle_errors, print_result, progress_bars
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 trained_app = typer.Typer()
 
-_FOR_LIBRARIES = {
+_LIBRARY_ENVIRONMENT = {
     # None may look for a model hub.
     "HF_HUB_OFFLINE": "1",
     # torch's threads wait for one another some hundred times for each token. If they do not sleep then, a
@@ -63,31 +63,31 @@ def evaluate(
     as_json: JsonOption = False,
 ) -> None:
     """Say whether it got better: base model and adapters side by side, with 95 % intervals."""
-    from tier_local.cli.jobs import named_files
+    from tier_local.cli.jobs import parse_named_files
     from tier_local.data.layouts import load_records
     from tier_local.evaluation.medical_sets import load_benchmark
     from tier_local.runners import commands
 
-    with telling(as_json):
+    with handle_errors(as_json):
         if medical_set and column:
             raise InvalidInputError("the columns of a --medical-set are known; leave out --column")
         spec = commands.read_spec(task)
-        files = named_files(adapter or (), "--adapter", taken=["base"])
+        files = parse_named_files(adapter or (), "--adapter", taken=["base"])
         adapters = {name: commands.load_adapter_tensors(spec, file, name) for name, file in files.items()}
         found = (
             load_benchmark(records, medical_set)
             if medical_set
             else load_records(records, column or (), spec.data)
         )
-        folder = _model_of(spec, model_cache)
+        folder = _prepare_base_model(spec, model_cache)
         # Late, as in ``commands.genesis``.
         from tier_local.evaluation import evaluation
 
         amounts = evaluation.EvaluationLimits(max_records=limit, num_generated=written, num_samples=answers)
         with progress_bars() as say:
-            report = evaluation.evaluate(spec, folder, adapters, found, amounts, _threads(threads), say)
+            report = evaluation.evaluate(spec, folder, adapters, found, amounts, _thread_count(threads), say)
     # By way of text, which has null for what is not finite.
-    finish(json.loads(report.model_dump_json()), _words(report), as_json)
+    print_result(json.loads(report.model_dump_json()), _format_report(report), as_json)
 
 
 @trained_app.command()
@@ -111,11 +111,11 @@ def export(
     from tier_local.files import make_output_folder
     from tier_local.runners import commands
 
-    with telling(as_json):
+    with handle_errors(as_json):
         spec = commands.read_spec(task)
         tensors = commands.load_adapter_tensors(spec, adapter, "adapter")
         name = None if merged else _base_name(spec, base)
-        folder = _model_of(spec, model_cache)
+        folder = _prepare_base_model(spec, model_cache)
         make_output_folder(out)
         # Late, as in ``commands.genesis``.
         from tier_local.training import export as take_home
@@ -124,7 +124,7 @@ def export(
             take_home.export_merged(spec, tensors, folder, rounds, out)
         else:
             take_home.export_adapter(spec, tensors, folder, take_home.BaseModelName(*name), rounds, out)
-    finish({"folder": str(out)}, f"{out / 'README.md'} says how to use it", as_json)
+    print_result({"folder": str(out)}, f"{out / 'README.md'} says how to use it", as_json)
 
 
 @trained_app.command()
@@ -138,20 +138,20 @@ def chat(
     """Ask a model in the terminal, or one question by a pipe: echo Why? | collegium local chat …"""
     from tier_local.runners import commands
 
-    with telling(False):
+    with handle_errors(False):
         spec = commands.read_spec(task)
         tensors = (
             {} if adapter is None else {"adapter": commands.load_adapter_tensors(spec, adapter, "adapter")}
         )
-        folder = _model_of(spec, model_cache)
+        folder = _prepare_base_model(spec, model_cache)
         # Late, as in ``commands.genesis``.
         from tier_local.evaluation.comparison import BASE, ModelComparison
         from tier_local.evaluation.conversation import ChatSession
 
-        models = ModelComparison(spec, spec.data, folder, tensors, _threads(threads))
+        models = ModelComparison(spec, spec.data, folder, tensors, _thread_count(threads))
         names = [BASE, *tensors] if compare or not tensors else list(tensors)
         talks = {name: ChatSession(models, name, spec.data) for name in names}
-        for question in _questions():
+        for question in _read_prompts():
             for name, talk in talks.items():
                 if len(talks) > 1:
                     typer.secho(f"{name}: ", bold=True, nl=False)
@@ -159,7 +159,7 @@ def chat(
                 typer.echo()
 
 
-def _questions() -> Iterator[str]:
+def _read_prompts() -> Iterator[str]:
     """What is typed, line by line, until an empty line; or all that comes by a pipe as one question."""
     if not sys.stdin.isatty():
         question = sys.stdin.read().strip()
@@ -188,17 +188,17 @@ def _base_name(spec: "TaskSpec", said: str | None) -> tuple[str, str | None]:
     return source.name, source.revision
 
 
-def _model_of(spec: "TaskSpec", model_cache: Path) -> Path:
+def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path:
     from tier_local.policy.resources import limit_to_free_memory
     from tier_local.training import model_cache as models
 
-    for name, value in _FOR_LIBRARIES.items():
+    for name, value in _LIBRARY_ENVIRONMENT.items():
         os.environ.setdefault(name, value)
     limit_to_free_memory()
     return models.find(spec.base_model, model_cache)
 
 
-def _threads(said: int | None) -> int:
+def _thread_count(said: int | None) -> int:
     """What was said, or torch's own choice: a thread for each core, or ``OMP_NUM_THREADS``."""
     import torch
 
@@ -214,7 +214,7 @@ _HEADINGS = {
 }
 
 
-def _words(report: "EvaluationReport") -> str:
+def _format_report(report: "EvaluationReport") -> str:
     left_out = f", {report.too_long} left out because they are too long" if report.too_long else ""
     lines = [f"{report.records} records{left_out}; in brackets 95 % intervals"]
     if report.majority_baseline is not None:
@@ -226,9 +226,9 @@ def _words(report: "EvaluationReport") -> str:
         width = max(map(len, report.models))
         for name, figures in report.models.items():
             figure = figures[metric]
-            line = f"  {name:{width}}  {_interval(figure)}"
+            line = f"  {name:{width}}  {_format_interval(figure)}"
             if figure.delta_vs_base is not None:
-                line += f"   against base: {_interval(figure.delta_vs_base, '+')}"
+                line += f"   against base: {_format_interval(figure.delta_vs_base, '+')}"
             lines.append(line)
     for shown in report.samples:
         lines += ["", f"question: {shown.prompt}", f"in the file: {shown.reference}"]
@@ -237,7 +237,7 @@ def _words(report: "EvaluationReport") -> str:
     return readable("\n".join(lines))
 
 
-def _interval(found: "Interval", sign: str = "") -> str:
+def _format_interval(found: "Interval", sign: str = "") -> str:
     if found.low is None or found.high is None:
         return f"{found.value:{sign}.3f} [too few unlike values]"
     return f"{found.value:{sign}.3f} [{found.low:{sign}.3f}, {found.high:{sign}.3f}]"

@@ -266,7 +266,7 @@ def test_the_adapter_that_the_chain_names_comes_home(
     world, out = operator.world, tmp_path / "at home"
     task = world.create_task(gate=ZERO_ADDRESS)
     # The double of the hub has no sign-in.
-    monkeypatch.setattr("tier_global.cli.hub_link.token_of", lambda *_: TOKEN_TEXT)
+    monkeypatch.setattr("tier_global.cli.hub_link.request_token", lambda *_: TOKEN_TEXT)
     config = set_settings(operator.config, hub_url=operator.url)
     fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
     assert "is final yet" in run.invoke(app, fetch).stderr

@@ -41,11 +41,11 @@ from deploy.system import SystemSetupError, render_paths_directive
 from orchestrator.cli import inputs
 from orchestrator.cli.client import open_hub
 from orchestrator.cli.main import app
-from orchestrator.cli.users import user_of
+from orchestrator.cli.users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, settings_of
 from tier_global.cli import start
-from tier_global.cli.output import Part
+from tier_global.cli.output import NodePart
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import ExitCode, InvalidInputError
@@ -216,7 +216,7 @@ def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(top
 def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(top: Path, kit: str) -> None:
     settings = write(top / "users/node.toml", f'server_kit = "{top / kit}"' + NODE + NETWORK, USER)
     with pytest.raises(SetupError) as refused:
-        start.run_node(settings, [Part.SERVER], None)
+        start.run_node(settings, [NodePart.SERVER], None)
     assert isinstance(refused.value.__cause__, UnsafePathError)
     with pytest.raises(UnsafePathError):
         node_setup.renew(settings)
@@ -263,7 +263,7 @@ def test_init_takes_no_folder_behind_a_users_link(top: Path) -> None:
         with pytest.raises(UnsafePathError):
             machine.make_folder(folder, USER.pw_name)
         with pytest.raises(UnsafePathError):
-            folders.make_folder(folder, 0o700, folders.User(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
+            folders.make_folder(folder, 0o700, folders.SystemUser(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
     assert (top / "roots").stat().st_uid == 0
 
 
@@ -303,7 +303,7 @@ def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> Non
         backup.back_up_keys(settings, config, top / "keys")
     link(make(top / "users" / digest[2:4], USER) / digest[2:], top / "secret")
     with pytest.raises(PermissionError):
-        list(backup._read_as(user_of(settings), open_artifacts(settings), digest))
+        list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
 
     with as_owner_of(top / "users"), closing(sqlite3.connect(top / "users/hub.sqlite3")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
@@ -342,8 +342,8 @@ def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: 
     for use, error in (
         (lambda: model_cache.resolve_source(str(top / "users"), top / "roots/cache"), InvalidInputError),
         (lambda: model_cache.resolve_source(str(model), top / "roots/cache"), InvalidInputError),
-        (lambda: inner_cli.named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
-        (lambda: inputs.object_in(theirs), CommandError),
+        (lambda: inner_cli.parse_named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
+        (lambda: inputs.read_json_object(theirs), CommandError),
         (lambda: open_source(str(top / "users")), ArtifactSourceError),
         (load_ssl_context, CaBundleError),
     ):

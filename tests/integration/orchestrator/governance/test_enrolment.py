@@ -293,7 +293,7 @@ def test_both_sides_by_their_commands(
     for name, value in {"PUBLIC_URL": hub_url, "DEPLOYMENT_FILE": tmp_path / "deployment.json"}.items():
         monkeypatch.setenv(f"COLLEGIUM_{name}", str(value))
     # The chain is a double without an endpoint.
-    monkeypatch.setattr("deploy.network.node_setup.council_of", lambda *_: "the council")
+    monkeypatch.setattr("deploy.network.node_setup.describe_council", lambda *_: "the council")
     node, invite_file = tmp_path / "node", tmp_path / "invite"
     invited = ask_hub(
         hub_url, rig, tmp_path, "invite", "--name", "aurora", "--group", "1", "--out", str(invite_file)

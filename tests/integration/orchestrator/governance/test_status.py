@@ -26,7 +26,12 @@ from tests.support.databases import Databases
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_spec
-from tier_global.cli.declaring import LOOK_S, TURN_S, Declarer, look_confined
+from tier_global.cli.declaring import (
+    MAX_REFRESH_INTERVAL_S,
+    POLL_INTERVAL_S,
+    StatusReporter,
+    query_status_in_sandbox,
+)
 from tier_global.errors import InnerJobFailed
 from tier_global.node.config import NodeConfig
 from tier_global.node.heartbeat import keep_news
@@ -143,7 +148,7 @@ class Running:
     is_hub_away: bool = False
 
     def __post_init__(self) -> None:
-        self.declarer = Declarer(
+        self.declarer = StatusReporter(
             NODE, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder / "sites", self._sign_in, self
         )
 
@@ -153,14 +158,14 @@ class Running:
     monotonic_s = now_unix_s
 
     def sleep(self, seconds: float) -> None:
-        for _ in range(int(seconds / TURN_S)):
-            self.rig.clock.unix_s += int(TURN_S)
-            self.declarer.turn()
+        for _ in range(int(seconds / POLL_INTERVAL_S)):
+            self.rig.clock.unix_s += int(POLL_INTERVAL_S)
+            self.declarer.run_once()
 
     def hears(self, *news: SiteNews) -> None:
         (self.folder / NEWS_FILE).write_bytes(NEWS.dump_json(news))
         keep_news(self.folder, self.folder / "sites")
-        self.sleep(TURN_S)
+        self.sleep(POLL_INTERVAL_S)
 
     def ailments(self) -> list[str | None]:
         return [site["ailment"] for site in self.rig.get(SITES)["sites"]]
@@ -174,9 +179,9 @@ class Running:
 
 def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path) -> None:
     node = Running(rig, tmp_path, is_hub_away=True)
-    node.sleep(TURN_S)
+    node.sleep(POLL_INTERVAL_S)
     node.is_hub_away = False
-    node.sleep(TURN_S)
+    node.sleep(POLL_INTERVAL_S)
     assert node.ailments() == [None, None]
 
     said = EgressSummary.model_validate(summary(1.0))
@@ -190,14 +195,14 @@ def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path
     assert [each["site"] for each in rig.get(EGRESS)["items"]] == ["a"]
 
     before = changes(rig)
-    node.sleep(4 * LOOK_S)
+    node.sleep(4 * MAX_REFRESH_INTERVAL_S)
     assert (changes(rig), node.sign_ins) == (before, 1)
-    assert rig.clock.unix_s - rig.get(SITES)["last_contact_unix_s"] <= LOOK_S
+    assert rig.clock.unix_s - rig.get(SITES)["last_contact_unix_s"] <= MAX_REFRESH_INTERVAL_S
 
     node.seen[1] = SiteStatus(name="b", ailment="not_connected")
     node.hears(SiteNews(name="a", keeps_summary=False))
     assert rig.get(EGRESS)["items"] == []
-    node.sleep(LOOK_S)
+    node.sleep(MAX_REFRESH_INTERVAL_S)
     assert node.ailments() == [None, "not_connected"]
 
 
@@ -213,7 +218,7 @@ def test_the_inner_tier_is_asked_and_cannot_read_the_key(tmp_path: Path) -> None
     )
     for name in ("node.key", "deployment.json"):
         (tmp_path / name).touch()
-    assert look_confined(NodeConfig.load(file)).sites == (SiteStatus(name="one"),)
+    assert query_status_in_sandbox(NodeConfig.load(file)).sites == (SiteStatus(name="one"),)
     set_settings(file, inner_command=["sh", "-c", f"cat {tmp_path}/node.key && exit 8; exit 7"])
     with pytest.raises(InnerJobFailed, match="exit code 7"):
-        look_confined(NodeConfig.load(file))
+        query_status_in_sandbox(NodeConfig.load(file))

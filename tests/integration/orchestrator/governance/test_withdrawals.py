@@ -23,7 +23,7 @@ from orchestrator.governance.members.withdrawals import withdrawals_touching
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_terms
-from tier_global.cli.withdrawal import round_named, words_of
+from tier_global.cli.withdrawal import format_withdrawal, resolve_round
 from tier_global.errors import SetupError
 
 NODE, OTHER, STRANGER = (network.address for network in NETWORKS[:3])
@@ -109,7 +109,9 @@ def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) ->
     found = declare(rig, 4).json()
     assert (found["models"], found["published_rounds"]) == ([], [4, 5])
     assert declare(rig, 6).json()["published_rounds"] == []
-    assert "4, 5" in words_of(rig.client_of(NODE).declare_withdrawal(NODE, task=1, first_round=4, records=2))
+    assert "4, 5" in format_withdrawal(
+        rig.client_of(NODE).declare_withdrawal(NODE, task=1, first_round=4, records=2)
+    )
 
 
 def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
@@ -152,9 +154,9 @@ def test_open_withdrawals_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch)
 
 def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> None:
     hub = rig.client_of(NODE)
-    assert round_named(hub, model(1, 99), model(1, 2)) == round_named(hub, "1", "3") == (1, 3)
+    assert resolve_round(hub, model(1, 99), model(1, 2)) == resolve_round(hub, "1", "3") == (1, 3)
     for task, first_round in (("1", "9"), (model(2, 99), model(1, 2)), ("one", "1")):
         with pytest.raises(SetupError):
-            round_named(hub, task, first_round)
-    words = words_of(hub.declare_withdrawal(NODE, task=1, first_round=3, records=2))
+            resolve_round(hub, task, first_round)
+    words = format_withdrawal(hub.declare_withdrawal(NODE, task=1, first_round=3, records=2))
     assert f"that of round 2: {model(1, 2)}" in words

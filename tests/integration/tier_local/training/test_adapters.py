@@ -18,7 +18,7 @@ from contracts.task.base_model import Precision
 from tests.integration.tier_local.training.test_families import FAMILIES, GPT, TINY, TOKENS_BT, model_of
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
-from tier_local.cli.output import telling
+from tier_local.cli.output import handle_errors
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
 from tier_local.training.language_model import LanguageModel, load_model
@@ -218,7 +218,7 @@ def test_too_little_memory_is_no_fault_of_the_method(llama: Path, monkeypatch: p
     monkeypatch.setattr(model.get_decoder(), "forward", allocate)
     with pytest.raises(RuntimeError, match="allocate") as caught:
         create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
-    with pytest.raises(typer.Exit), telling(as_json=False):
+    with pytest.raises(typer.Exit), handle_errors(as_json=False):
         raise caught.value
 
 

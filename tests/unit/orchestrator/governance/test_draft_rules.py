@@ -18,7 +18,7 @@ from orchestrator.governance.drafts.rules import (
 )
 from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
 from tests.support.task_specs import changed, task_spec
-from tier_global.cli.membership import Offer
+from tier_global.cli.membership import TaskReview
 
 TEMPLATE = task_spec(
     Manifest.of({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),
@@ -128,4 +128,4 @@ def test_a_task_drafted_again_differs_only_in_its_name() -> None:
 
 def test_a_node_shows_the_purpose_and_no_terminal_obeys_it() -> None:
     spec, terms = made(drafted(purpose="Sorts\x9b2J\u202e letters."))
-    assert "words: Sorts·2J· letters.\n" in Offer(1, spec.name, terms, None, spec).text()
+    assert "words: Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()
