@@ -57,7 +57,7 @@ from orchestrator.reports.overview import routes as overview
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.rounds.absences import routes as absences
-from orchestrator.rounds.comments import routes as remarks
+from orchestrator.rounds.comments import routes as comments
 from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
@@ -101,7 +101,7 @@ _ROUTERS = (
     webhooks.router,
     sessions.router,
     people.router,
-    remarks.router,
+    comments.router,
     overview.router,
 )
 _USUAL = AppOptions()

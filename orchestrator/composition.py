@@ -21,7 +21,7 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.enrolment.service import EnrolmentService
-from orchestrator.governance.members.policies import DeclarationService
+from orchestrator.governance.members.policies import PolicyService
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.node_sign_in import NodeSignInService
@@ -32,7 +32,7 @@ from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.rounds.comments.service import RemarkService
+from orchestrator.rounds.comments.service import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.access.concurrency_limiter import Places
@@ -87,12 +87,12 @@ def build_services(
             records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes
         ),
         MessageService(records, artifacts, deployment, clock, signatures, allowance),
-        DeclarationService(records, clock),
+        PolicyService(records, clock),
         StatusService(records, clock),
         WithdrawalService(records, clock),
         SessionService(records, clock),
         PeopleService(records, clock),
-        RemarkService(records, clock),
+        CommentService(records, clock),
         AuditSelfCheck(records, clock),
         deployment,
         EnrolmentService(records, deployment, clock, signatures, actions),

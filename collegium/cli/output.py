@@ -17,7 +17,7 @@ from collegium.client.errors import HubError, HubRejectedError
 from contracts.errors import ProtocolError
 
 if TYPE_CHECKING:
-    from contracts.api.base import Answer as Answered
+    from contracts.api.base import ResponseModel as Answered
 
 _REFUSED = (401, 403, 409, 412)
 

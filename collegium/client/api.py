@@ -9,12 +9,12 @@ from collegium.client import artifacts
 from collegium.client.errors import HubRejectedError
 from collegium.client.events import Event, EventStream
 from collegium.client.session import Session, parse_response
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
-from contracts.api.drafts import OfferResponse
-from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, InviteResponse
-from contracts.api.events import DeliveryResponse, WebhookMade, WebhookResponse
+from contracts.api.drafts import TaskTemplateResponse
+from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
+from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from contracts.api.identity import SessionResponse, TicketResponse, TokenResponse, TokenSecretResponse
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.models import ModelResponse
@@ -26,7 +26,7 @@ from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 
-Item = TypeVar("Item", bound=Answer)
+Item = TypeVar("Item", bound=ResponseModel)
 
 
 class Client(Session):
@@ -91,15 +91,15 @@ class Client(Session):
         """All nodes, by address."""
         return self._list(NodeResponse, "/v1/nodes")
 
-    def declare_sites(self, node: str, status: NetworkStatus) -> None:
+    def report_sites(self, node: str, status: NetworkStatus) -> None:
         """Say how the operator's own network is."""
         self.send("PUT", f"/v1/nodes/{node}/sites", json=status.model_dump(mode="json"))
 
-    def declare_egress(self, node: str, site: str, summary: EgressSummary) -> None:
+    def report_egress(self, node: str, site: str, summary: EgressSummary) -> None:
         """Say what left one of its sites."""
         self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
 
-    def declare_withdrawal(
+    def report_withdrawal(
         self, node: str, *, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
         """Say that records of the operator's own network were withdrawn."""
@@ -151,17 +151,17 @@ class Client(Session):
         """The results of b less those of a."""
         return parse_response(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
 
-    def offers(self) -> Iterator[OfferResponse]:
+    def task_templates(self) -> Iterator[TaskTemplateResponse]:
         """The base models that a draft can choose from."""
-        return self._list(OfferResponse, "/v1/offers")
+        return self._list(TaskTemplateResponse, "/v1/task-templates")
 
-    def offer(self, spec_digest: str) -> OfferResponse:
+    def put_task_template(self, spec_digest: str) -> TaskTemplateResponse:
         """Offer a spec as a template; it and its initial adapter are stored already."""
-        return parse_response(OfferResponse, self.put(f"/v1/offers/{spec_digest}"))
+        return parse_response(TaskTemplateResponse, self.put(f"/v1/task-templates/{spec_digest}"))
 
-    def withdraw_offer(self, spec_digest: str) -> None:
-        """Take an offer off the list."""
-        self.delete(f"/v1/offers/{spec_digest}")
+    def delete_task_template(self, spec_digest: str) -> None:
+        """Take an task_template off the list."""
+        self.delete(f"/v1/task-templates/{spec_digest}")
 
     def model_card(self, digest: str) -> str:
         """What is known of a model, as a document for people."""
@@ -208,19 +208,21 @@ class Client(Session):
         """Enrolments, oldest first."""
         return self._list(EnrolmentResponse, "/v1/enrolments")
 
-    def invite_network(self, network: str, *, group: int, lasts_s: int) -> InviteResponse:
+    def invite_network(self, network: str, *, group: int, ttl_s: int) -> InviteResponse:
         """Make an invite for one network."""
-        body = {"network": network, "group": group, "lasts_s": lasts_s}
+        body = {"network": network, "group": group, "ttl_s": ttl_s}
         return parse_response(InviteResponse, self.post("/v1/enrolments/invites", body))
 
-    def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
+    def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
         """Draft the admission of the network's node; with a check number, only if it is the statement's."""
         body = {"check_number": check_number}
-        return parse_response(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/approval", body))
+        return parse_response(
+            EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/approval", body)
+        )
 
-    def end_enrolment(self, enrolment: int) -> EnrolmentApproval:
+    def end_enrolment(self, enrolment: int) -> EnrolmentDecisionResponse:
         """End an approved enrolment, and draft the order that dismisses its node."""
-        return parse_response(EnrolmentApproval, self.post(f"/v1/enrolments/{enrolment}/end"))
+        return parse_response(EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/end"))
 
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no to a statement."""
@@ -243,12 +245,12 @@ class Client(Session):
         name: str,
         role: str,
         *,
-        lasts_s: int,
+        ttl_s: int,
         node: str | None = None,
         operations: Sequence[str] | None = None,
     ) -> TokenSecretResponse:
         """Make a token."""
-        body = {"name": name, "role": role, "lasts_s": lasts_s, "node": node, "operations": operations}
+        body = {"name": name, "role": role, "ttl_s": ttl_s, "node": node, "operations": operations}
         return parse_response(TokenSecretResponse, self.post("/v1/tokens", body))
 
     def rotate_token(self, token: int) -> TokenSecretResponse:
@@ -265,9 +267,11 @@ class Client(Session):
         """The receivers, by number."""
         return self._list(WebhookResponse, "/v1/webhooks")
 
-    def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookMade:
+    def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookSecretResponse:
         """Tell a receiver of what happens from now on."""
-        return parse_response(WebhookMade, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)}))
+        return parse_response(
+            WebhookSecretResponse, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)})
+        )
 
     def delete_webhook(self, webhook: int) -> None:
         """Tell a receiver nothing more."""

@@ -4,17 +4,17 @@ from typing import Literal
 
 from pydantic import field_validator
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
 
 WorkingPhase = Literal["training", "opening", "committing", "revealing", "attesting"]
 
 
-class AbsenceResponse(Answer):
+class AbsenceResponse(ResponseModel):
     """A node that did not hand in what a phase asked of it, or cannot at the moment.
 
-    ``why`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the coordinator noted
+    ``explanation`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the coordinator noted
     nothing.
     """
 
@@ -22,7 +22,7 @@ class AbsenceResponse(Answer):
     phase: WorkingPhase
     reason: AbsenceReason | None
     since_unix_s: int | None
-    why: str
+    explanation: str
     advice: str
 
     @field_validator("phase", mode="before")
@@ -31,7 +31,7 @@ class AbsenceResponse(Answer):
         return value.label if isinstance(value, Phase) else value
 
 
-class AbsenceList(Answer):
+class AbsenceList(ResponseModel):
     """Who did not take part in a round, by phase."""
 
     items: tuple[AbsenceResponse, ...]

@@ -2,20 +2,20 @@
 
 from typing import Literal
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 
 
-class AuditStateResponse(Answer):
-    """``sealed_rows`` have their root on chain. The hub reads all rows again once a day.
+class AuditStateResponse(ResponseModel):
+    """``anchored_rows`` have their root on chain. The hub reads all rows again once a day.
 
-    It has got to ``checked_rows``, and ``is_at_end`` when that was the newest then. ``lost_rows`` are those
+    It has got to ``checked_rows``, and ``is_check_complete`` when that was the newest then. ``lost_rows`` are those
     that a restore from a backup owns up to. At ``fault_row`` it found a ``fault``, and stopped.
     """
 
     rows: int
-    sealed_rows: int
+    anchored_rows: int
     checked_rows: int
-    is_at_end: bool
+    is_check_complete: bool
     lost_rows: int
     checked_unix_s: int | None
     fault: Literal["missing", "changed"] | None

@@ -2,19 +2,19 @@
 
 from typing import Literal
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 
-RemarkKind = Literal["declined", "explained", "upheld"]
+CommentKind = Literal["declined", "explained", "upheld"]
 """A network declines a task, or explains its fault; an admin upholds a fault."""
 
 
-class RemarkResponse(Answer):
+class CommentResponse(ResponseModel):
     """A remark about a node; ``round`` is 0 where it is about the whole task."""
 
-    kind: RemarkKind
+    kind: CommentKind
     task: int
     round: int
     node: str
     text: str
     author: str
-    made_unix_s: int
+    created_unix_s: int

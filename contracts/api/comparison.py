@@ -3,18 +3,18 @@
 from collections.abc import Sequence
 from typing import Literal, Self
 
-from contracts.api.base import Answer
-from contracts.api.confidence_intervals import newcombe
+from contracts.api.base import ResponseModel
+from contracts.api.confidence_intervals import newcombe_interval
 from contracts.api.models import AccuracyResponse, ResultsResponse
 
-Basis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
+ComparisonBasis = Literal["same_test_set", "different_test_sets", "not_evaluated"]
 
 
-class DifferenceResponse(Answer):
+class DifferenceResponse(ResponseModel):
     """The accuracy of b less that of a, with its 95 % interval; ``stratum`` is null for all records.
 
-    ``is_beyond_chance``: the interval leaves out 0. Among many strata, chance alone can do that to one in
-    twenty; ``is_beyond_chance_among_strata`` allows for their number (Bonferroni).
+    ``is_significant``: the interval leaves out 0. Among many strata, chance alone can do that to one in
+    twenty; ``is_significant_corrected`` allows for their number (Bonferroni).
     """
 
     stratum: str | None
@@ -24,18 +24,18 @@ class DifferenceResponse(Answer):
     difference: float
     difference_low: float
     difference_high: float
-    is_beyond_chance: bool
-    is_beyond_chance_among_strata: bool
+    is_significant: bool
+    is_significant_corrected: bool
 
 
-class ComparisonResponse(Answer):
+class ComparisonResponse(ResponseModel):
     """Two models side by side; a difference is b less a, and is given only on the same test set.
 
     ``overall`` is null where one has no accuracy. A loss comes without its spread, so nothing says whether
     ``loss_difference_nats`` is more than chance.
     """
 
-    basis: Basis
+    basis: ComparisonBasis
     a: ResultsResponse | None
     b: ResultsResponse | None
     overall: DifferenceResponse | None = None
@@ -43,12 +43,12 @@ class ComparisonResponse(Answer):
     loss_difference_nats: float | None = None
 
     @classmethod
-    def between(cls, of_a: Sequence[ResultsResponse], of_b: Sequence[ResultsResponse]) -> Self:
+    def between(cls, results_a: Sequence[ResultsResponse], results_b: Sequence[ResultsResponse]) -> Self:
         """The comparison on the first of a's test sets that b was measured on too."""
-        pair = next(((a, b) for a in of_a for b in of_b if _have_one_test_set(a, b)), None)
+        pair = next(((a, b) for a in results_a for b in results_b if _have_one_test_set(a, b)), None)
         if pair is None:
-            basis: Basis = "different_test_sets" if of_a and of_b else "not_evaluated"
-            return cls(basis=basis, a=next(iter(of_a), None), b=next(iter(of_b), None))
+            basis: ComparisonBasis = "different_test_sets" if results_a and results_b else "not_evaluated"
+            return cls(basis=basis, a=next(iter(results_a), None), b=next(iter(results_b), None))
         a, b = pair
         in_b = {each.name: each for each in b.strata}
         strata = (_difference(each.name, each, in_b[each.name], len(in_b)) for each in a.strata if in_b)
@@ -70,12 +70,15 @@ def _have_one_test_set(a: ResultsResponse, b: ResultsResponse) -> bool:
 
 
 def _difference(
-    stratum: str | None, a: AccuracyResponse, b: AccuracyResponse, among: int
+    stratum: str | None, a: AccuracyResponse, b: AccuracyResponse, num_comparisons: int
 ) -> DifferenceResponse | None:
     if a.correct is None or b.correct is None:
         return None
     counts = (a.correct, a.records), (b.correct, b.records)
-    (low, high), (wide_low, wide_high) = newcombe(*counts), newcombe(*counts, among)
+    (low, high), (wide_low, wide_high) = (
+        newcombe_interval(*counts),
+        newcombe_interval(*counts, num_comparisons),
+    )
     return DifferenceResponse(
         stratum=stratum,
         records=a.records,
@@ -84,6 +87,6 @@ def _difference(
         difference=(b.correct - a.correct) / a.records,
         difference_low=low,
         difference_high=high,
-        is_beyond_chance=not low <= 0 <= high,
-        is_beyond_chance_among_strata=not wide_low <= 0 <= wide_high,
+        is_significant=not low <= 0 <= high,
+        is_significant_corrected=not wide_low <= 0 <= wide_high,
     )

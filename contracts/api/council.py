@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from contracts.api.base import AddressText, Answer
+from contracts.api.base import AddressText, ResponseModel
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import GovernanceActionFile
 
@@ -10,7 +10,7 @@ GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "e
 """Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""
 
 
-class CouncilResponse(Answer):
+class CouncilResponse(ResponseModel):
     """``threshold`` of the members sign an order; the helper may request rounds."""
 
     members: tuple[AddressText, ...]
@@ -18,7 +18,7 @@ class CouncilResponse(Answer):
     helper: AddressText | None
 
 
-class GovernanceActionResponse(Answer):
+class GovernanceActionResponse(ResponseModel):
     """An order by its digest. ``signed`` are those whose signatures count now.
 
     ``task`` is the task that it is about, or that it created. ``intent`` is its call in the outbox, and

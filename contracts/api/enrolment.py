@@ -2,14 +2,14 @@
 
 from typing import Literal
 
-from contracts.api.base import Answer, Name
+from contracts.api.base import Name, ResponseModel
 from contracts.digests import Digest
 from contracts.protocol.messages import Enrolment
 
 EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 
 
-class InviteResponse(Answer):
+class InviteResponse(ResponseModel):
     """An invite. ``secret`` is shown here and never again; it goes to the network by a private way."""
 
     id: int
@@ -19,7 +19,7 @@ class InviteResponse(Answer):
     secret: str
 
 
-class EnrolmentResponse(Answer):
+class EnrolmentResponse(ResponseModel):
     """An enrolment: the statement as it was signed, and what became of it."""
 
     id: int
@@ -32,7 +32,7 @@ class EnrolmentResponse(Answer):
     reason: str | None
 
 
-class EnrolmentApproval(Answer):
+class EnrolmentDecisionResponse(ResponseModel):
     """The enrolment, and the order that the council is to sign; null if the chain has it so already."""
 
     enrolment: EnrolmentResponse

@@ -2,10 +2,10 @@
 
 from enum import StrEnum
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 
 
-class EventResponse(Answer):
+class EventResponse(ResponseModel):
     """The data of one server-sent event; its id and kind are the event's own."""
 
     kind: str
@@ -16,7 +16,7 @@ class EventResponse(Answer):
     facts: dict[str, str | int | bool | None]
 
 
-class WebhookResponse(Answer):
+class WebhookResponse(ResponseModel):
     """A receiver."""
 
     id: int
@@ -25,7 +25,7 @@ class WebhookResponse(Answer):
     created_unix_s: int
 
 
-class WebhookMade(WebhookResponse):
+class WebhookSecretResponse(WebhookResponse):
     """A new receiver with its secret, which is never shown again."""
 
     secret: str
@@ -39,7 +39,7 @@ class DeliveryStatus(StrEnum):
     DEAD = "dead"
 
 
-class DeliveryResponse(Answer):
+class DeliveryResponse(ResponseModel):
     """One event for one receiver; ``answered`` is the status of its last answer."""
 
     id: int

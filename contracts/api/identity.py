@@ -4,13 +4,13 @@ from typing import Literal
 
 from pydantic import Field
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 
 Role = Literal["admin", "operator", "auditor", "coordinator"]
 """The consortium's admin; the operator of one network; an auditor, who reads; the coordinator of rounds."""
 
 
-class TokenResponse(Answer):
+class TokenResponse(ResponseModel):
     """A token, without its secret."""
 
     token: int
@@ -29,7 +29,7 @@ class TokenSecretResponse(TokenResponse):
     secret: str = Field(repr=False)
 
 
-class ChallengeResponse(Answer):
+class ChallengeResponse(ResponseModel):
     """What to sign as a personal message (EIP-191); ``text`` is made of the other fields."""
 
     url: str
@@ -43,14 +43,14 @@ class ChallengeResponse(Answer):
     text: str
 
 
-class TicketResponse(Answer):
+class TicketResponse(ResponseModel):
     """A sign-in link, without the hub's own address: it works once, and so long."""
 
     url: str
-    lasts_s: int
+    ttl_s: int
 
 
-class SessionResponse(Answer):
+class SessionResponse(ResponseModel):
     """A browser that is signed in; ``token`` is the one that opened the session, null for people."""
 
     session: int
@@ -61,7 +61,7 @@ class SessionResponse(Answer):
     expires_unix_s: int
 
 
-class PasskeyResponse(Answer):
+class PasskeyResponse(ResponseModel):
     """A passkey, by the name that its owner gave it."""
 
     passkey: int
@@ -70,7 +70,7 @@ class PasskeyResponse(Answer):
     used_unix_s: int | None
 
 
-class PersonResponse(Answer):
+class PersonResponse(ResponseModel):
     """Somebody who comes by a passkey, or has come by the identity provider; ``seen_unix_s`` says when."""
 
     person: int

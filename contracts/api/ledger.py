@@ -3,7 +3,7 @@
 from enum import StrEnum
 from typing import Literal
 
-from contracts.api.base import Amount, Answer
+from contracts.api.base import Amount, ResponseModel
 
 FaultName = Literal["silent", "unrevealed", "broken"]
 
@@ -21,7 +21,7 @@ class IntentStatus(StrEnum):
     REFUSED = "refused"
 
 
-class IntentResponse(Answer):
+class IntentResponse(ResponseModel):
     """What was recorded for the chain, and where it stands; ``error`` says why it was refused.
 
     ``final``: its block is so deep that this will not change, or it was refused without any.
@@ -42,7 +42,7 @@ class IntentResponse(Answer):
     correlation_id: str | None
 
 
-class PointsResponse(Answer):
+class PointsResponse(ResponseModel):
     """What a node earned or lost for its group in a round; points of a voided round do not count."""
 
     task: int
@@ -53,7 +53,7 @@ class PointsResponse(Answer):
     is_voided: bool
 
 
-class FineResponse(Answer):
+class FineResponse(ResponseModel):
     """What a fault took of a collateral; the council may waive it before ``appeal_until_unix_s``."""
 
     amount: Amount
@@ -61,7 +61,7 @@ class FineResponse(Answer):
     is_waived: bool
 
 
-class FaultResponse(Answer):
+class FaultResponse(ResponseModel):
     """A fault of a node in a round; ``fine`` is null without money, and until the round is booked."""
 
     final: bool

@@ -4,16 +4,16 @@ from typing import Annotated, Literal
 
 from pydantic import Field, computed_field
 
-from contracts.api.base import Answer, Name
+from contracts.api.base import Name, ResponseModel
 from contracts.api.confidence_intervals import wilson
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 _Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 
-Limit = Literal[
+CardLimitation = Literal[
     "reports_unchecked",
     "evaluated_by_admin",
-    "scores_are_not_care",
+    "no_clinical_validation",
     "privacy_not_stated",
     "reports_missing",
     "not_evaluated",
@@ -22,14 +22,14 @@ Limit = Literal[
 """What a card does not know; the last three only where that is so."""
 
 
-class ArtifactResponse(Answer):
+class ArtifactResponse(ResponseModel):
     """An artifact; ``complete`` says whether it is stored, or pieces of it are missing."""
 
     digest: str
     complete: bool
 
 
-class NetworkReportResponse(Answer):
+class NetworkReportResponse(ResponseModel):
     """What a network says about the adapter that it trained; nobody else can check these figures."""
 
     network: Name
@@ -41,7 +41,7 @@ class NetworkReportResponse(Answer):
     seconds: Annotated[float, Field(ge=0, allow_inf_nan=False)]
 
 
-class ReportResponse(Answer):
+class ReportResponse(ResponseModel):
     """A proposal's report; ``report`` is null where it is not stored, or is no report."""
 
     node: str
@@ -51,7 +51,7 @@ class ReportResponse(Answer):
     report: NetworkReportResponse | None
 
 
-class AccuracyResponse(Answer):
+class AccuracyResponse(ResponseModel):
     """How many records were answered correctly; null where a model writes its answers, and chooses none."""
 
     records: Annotated[int, Field(ge=1)]
@@ -99,14 +99,14 @@ class ResultsResponse(EvaluationResponse):
     strata: tuple[StratumResponse, ...]
 
 
-class NetworkResponse(Answer):
+class NetworkResponse(ResponseModel):
     """A network, by its node."""
 
     node: str
     node_name: str | None
 
 
-class ModelResponse(Answer):
+class ModelResponse(ResponseModel):
     """The adapter that a final round ended with; its bytes are the artifact of that digest.
 
     ``is_latest`` while the task's next round would start from it. ``trained_by`` are those whose proposals
@@ -124,7 +124,7 @@ class ModelResponse(Answer):
     evaluation: EvaluationResponse | None
 
 
-class AncestorResponse(Answer):
+class AncestorResponse(ResponseModel):
     """One step of a lineage; round 0 is the initial adapter. The counts are of its proposals."""
 
     round: int
@@ -133,7 +133,7 @@ class AncestorResponse(Answer):
     accepted: int
 
 
-class ContributionResponse(Answer):
+class ContributionResponse(ResponseModel):
     """An accepted proposal of the rounds that a model went through."""
 
     round: int
@@ -157,7 +157,7 @@ class ContributorResponse(NetworkResponse):
     report: NetworkReportResponse | None
 
 
-class ModelCardResponse(Answer):
+class ModelCardResponse(ResponseModel):
     """What is known of a model: from the chain, the task's spec, and what the networks declared.
 
     ``lineage`` goes from the initial adapter to the model, and ``evaluations`` are of the task up to it.
@@ -179,4 +179,4 @@ class ModelCardResponse(Answer):
     networks: tuple[ContributorResponse, ...]
     evaluations: tuple[EvaluationResponse, ...]
     results: tuple[ResultsResponse, ...]
-    limits: tuple[Limit, ...]
+    limits: tuple[CardLimitation, ...]

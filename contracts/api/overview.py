@@ -2,26 +2,26 @@
 
 from typing import Literal
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 
 DecisionKind = Literal[
     "action", "enrolment", "fine", "withdrawal", "approvals", "paused", "asked", "own_fine", "own_certificate"
 ]
 """The last three wait for a network's operator, the others for the admin."""
-TroubleKind = Literal[
+ProblemKind = Literal[
     "chain", "endpoint", "audit", "notice", "late", "coordinator", "webhook", "silent", "site", "certificate"
 ]
 
 
-class Concern(Answer):
+class Alert(ResponseModel):
     """One thing that needs attention.
 
     ``number`` is that of the enrolment, withdrawal or webhook; of ``approvals`` the seats that lack, of an
     ``order`` the signatures, of ``audit`` the row. ``subject`` is a name, or an order's digest. ``detail`` is
-    an ailment, an order's kind, or an English sentence of the hub.
+    an problem, an order's kind, or an English sentence of the hub.
     """
 
-    kind: DecisionKind | TroubleKind
+    kind: DecisionKind | ProblemKind
     task: int | None = None
     round: int | None = None
     node: str | None = None
@@ -32,8 +32,8 @@ class Concern(Answer):
     until_unix_s: int | None = None
 
 
-class OverviewResponse(Answer):
-    """As the caller may see it. Of the decisions, what ends first comes first; of the troubles, the worst."""
+class OverviewResponse(ResponseModel):
+    """As the caller may see it. Of the decisions, what ends first comes first; of the problems, the worst."""
 
-    decisions: tuple[Concern, ...]
-    troubles: tuple[Concern, ...]
+    decisions: tuple[Alert, ...]
+    problems: tuple[Alert, ...]

@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 from contracts.api.models import NetworkResponse
 from contracts.api.tasks import TaskStatus
 
@@ -10,7 +10,7 @@ TransferKind = Literal["adapter", "report", "vote", "attestation"]
 Recipient = Literal["hub", "token_holders", "chain_readers"]
 """Who runs the hub; whoever has one of its tokens, every network among them; whoever can read the chain."""
 Retention = Literal["named_artifacts_kept", "audit_log_kept", "chain_not_erasable"]
-Measure = Literal[
+SecurityMeasure = Literal[
     "records_stay_in_hospitals",
     "approval_by_each_network",
     "council_signs_actions",
@@ -23,7 +23,7 @@ Measure = Literal[
     "single_sign_on",
 ]
 """The last two where the hub is set up so; the others are how Collegium is built."""
-Unknown = Literal[
+MissingField = Literal[
     "controllers",
     "data_protection_officer",
     "purpose",
@@ -53,7 +53,7 @@ class ParticipantResponse(NetworkResponse):
     sent: dict[TransferKind, int]
 
 
-class TransferResponse(Answer):
+class TransferResponse(ResponseModel):
     """What left the networks, as far as the chain has a message for it.
 
     ``size_bytes`` is known of adapters only, by the size that the task's spec gives each.
@@ -65,8 +65,8 @@ class TransferResponse(Answer):
     recipients: tuple[Recipient, ...]
 
 
-class ProcessingRecordResponse(Answer):
-    """The facts that the hub has; ``to_fill_in`` is what it cannot know, and the controller must add.
+class ProcessingRecordResponse(ResponseModel):
+    """The facts that the hub has; ``missing_fields`` is what it cannot know, and the controller must add.
 
     ``members`` are the networks that are admitted now. An artifact that nothing names is removed after
     ``unnamed_artifact_days``; null for never.
@@ -89,5 +89,5 @@ class ProcessingRecordResponse(Answer):
     transfers: tuple[TransferResponse, ...]
     retention: tuple[Retention, ...]
     unnamed_artifact_days: int | None
-    measures: tuple[Measure, ...]
-    to_fill_in: tuple[Unknown, ...]
+    measures: tuple[SecurityMeasure, ...]
+    missing_fields: tuple[MissingField, ...]

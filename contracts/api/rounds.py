@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, PlainSerializer, WithJsonSchema
 
-from contracts.api.base import AddressText, Answer
+from contracts.api.base import AddressText, ResponseModel
 from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.digests import Digest
 from contracts.protocol.phase import Phase
@@ -20,7 +20,7 @@ PhaseByLabel = Annotated[
 ]
 
 
-class ProposalResponse(Answer):
+class ProposalResponse(ResponseModel):
     """An opened proposal; standing and effect are null before the tally."""
 
     node: AddressText
@@ -35,7 +35,7 @@ class ProposalResponse(Answer):
         return self.standing == "accepted"
 
 
-class VoteResponse(Answer):
+class VoteResponse(ResponseModel):
     """A drawn voter's vote; the scores are in the order of the proposals."""
 
     node: AddressText
@@ -44,7 +44,7 @@ class VoteResponse(Answer):
     scores_micronats: tuple[int, ...] | None
 
 
-class AttestationResponse(Answer):
+class AttestationResponse(ResponseModel):
     """An attestation in a round."""
 
     node: AddressText
@@ -52,20 +52,20 @@ class AttestationResponse(Answer):
     score_micronats: int
 
 
-class PhaseResponse(Answer):
+class PhaseResponse(ResponseModel):
     """When a phase began."""
 
     phase: PhaseByLabel
     started_unix_s: int
 
 
-class GrantResponse(Answer):
+class GrantResponse(ResponseModel):
     """A token with which a drawn node fetches a round's files, and a proposer stores its own."""
 
     secret: str = Field(repr=False)
 
 
-class RoundResponse(Answer):
+class RoundResponse(ResponseModel):
     """A round. ``deadline_unix_s`` is 0 where the phase has none.
 
     ``sealed`` are all who proposed, ``proposals`` what was opened of that.

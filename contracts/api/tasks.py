@@ -2,7 +2,7 @@
 
 from typing import Literal
 
-from contracts.api.base import AddressText, Amount, Answer
+from contracts.api.base import AddressText, Amount, ResponseModel
 from contracts.digests import Digest
 from contracts.protocol.terms import Terms
 
@@ -10,7 +10,7 @@ TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
 """Ending: cancelled, and its last round is still open."""
 
 
-class TreasuryResponse(Answer):
+class TreasuryResponse(ResponseModel):
     """A task's money: ``collateral`` is what is held by node, ``claimed`` what was paid by group."""
 
     funded: Amount
@@ -20,18 +20,18 @@ class TreasuryResponse(Answer):
     claimed: dict[int, Amount]
 
 
-class TaskResponse(Answer):
+class TaskResponse(ResponseModel):
     """A task. ``points`` are the balances by group; ``treasury`` is null without money.
 
     Played rounds are the final and the rejected ones: the task ends when they are ``terms.rounds``.
-    ``asked`` are the nodes that the hub's pages ask, all if it is empty; any admitted node can approve.
+    ``requested_nodes`` are the nodes that the hub's pages ask, all if it is empty; any admitted node can approve.
     """
 
     final: bool
     task: int
     name: str | None
     purpose: str | None = None
-    asked: tuple[AddressText, ...] = ()
+    requested_nodes: tuple[AddressText, ...] = ()
     status: TaskStatus
     spec_digest: Digest
     terms: Terms
@@ -47,7 +47,7 @@ class TaskResponse(Answer):
     treasury: TreasuryResponse | None
 
 
-class ApprovalResponse(Answer):
+class ApprovalResponse(ResponseModel):
     """A node's approval of a task, as it is on chain."""
 
     node: str

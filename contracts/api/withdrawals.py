@@ -2,13 +2,13 @@
 
 from typing import Literal
 
-from contracts.api.base import AddressText, Answer
+from contracts.api.base import AddressText, ResponseModel
 from contracts.digests import Digest
 
 Remedy = Literal["continued", "retrained", "kept"]
 
 
-class ModelPlace(Answer):
+class ModelRef(ResponseModel):
     """A model, and the round that ended with it; round 0 is the task's genesis."""
 
     task: int
@@ -16,7 +16,7 @@ class ModelPlace(Answer):
     digest: Digest
 
 
-class WithdrawalResponse(Answer):
+class WithdrawalResponse(ResponseModel):
     """A network's word that records were withdrawn which it trained on from ``first_round`` on.
 
     ``models`` follow from them as the chain is now, by task and round. ``last_model_before`` is null where
@@ -31,9 +31,9 @@ class WithdrawalResponse(Answer):
     task: int
     first_round: int
     records: int
-    declared_unix_s: int
-    models: tuple[ModelPlace, ...]
-    last_model_before: ModelPlace | None
+    reported_unix_s: int
+    models: tuple[ModelRef, ...]
+    last_model_before: ModelRef | None
     published_rounds: tuple[int, ...]
     remedy: Remedy | None
     next_task: int | None

@@ -35,7 +35,7 @@ def enrol_networks(
     for group, name in enumerate(new, start=1):
         invite = Invite(
             network=name,
-            secret=session.invite_network(name, group=group, lasts_s=INVITE_LASTS_S).secret,
+            secret=session.invite_network(name, group=group, ttl_s=INVITE_LASTS_S).secret,
             hub_url=addresses.orchestrator_url,
             hub_ca=layout.hub_authority.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),

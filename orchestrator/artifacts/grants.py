@@ -58,7 +58,7 @@ class Grants:
         if node in state.proposers:
             adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
             max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
-        order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, lasts_s=LASTS_S)
+        order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=LASTS_S)
         with self.records.write() as unit:
             files = []
             if (last := unit.get(Grant, (task, node))) is not None:

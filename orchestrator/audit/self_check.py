@@ -66,7 +66,7 @@ class AuditSelfCheck:
         return AuditStateResponse(
             **asdict(check),
             rows=0 if newest is None else newest.number,
-            sealed_rows=0 if epoch is None else epoch.last if is_on_chain else epoch.first - 1,
+            anchored_rows=0 if epoch is None else epoch.last if is_on_chain else epoch.first - 1,
         )
 
 
@@ -89,9 +89,9 @@ def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
     """Move the check on by a slice, or to the first fault."""
     log, done = unit[AuditRepository], check.checked_rows
     found = log.search(max(0, done - 1), 1 << 53, SLICE_ROWS + 1)
-    check.is_at_end = len(found) <= SLICE_ROWS
+    check.is_check_complete = len(found) <= SLICE_ROWS
     fault = _follow(check, found) or _against_roots(unit, check, done)
-    if fault is None and check.is_at_end and check.checked_rows < check.known_row:
+    if fault is None and check.is_check_complete and check.checked_rows < check.known_row:
         fault = "missing", check.checked_rows + 1
     if fault is not None:
         check.fault, check.fault_row = fault
@@ -121,7 +121,7 @@ def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | N
     """The epochs that end in this slice; at the log's end, also those that end behind it."""
     ending = select(AuditEpoch).where(AuditEpoch.last > done).order_by(AuditEpoch.first)
     for epoch in unit.scalars(
-        ending if check.is_at_end else ending.where(AuditEpoch.last <= check.checked_rows)
+        ending if check.is_check_complete else ending.where(AuditEpoch.last <= check.checked_rows)
     ):
         if epoch.last > check.checked_rows:
             return "missing", check.checked_rows + 1

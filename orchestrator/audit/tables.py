@@ -65,7 +65,7 @@ class AuditCheck(Record):
     is_state = False
     begun_unix_s: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     checked_rows: Mapped[int] = mapped_column(default=0)
-    is_at_end: Mapped[bool] = mapped_column(default=False)
+    is_check_complete: Mapped[bool] = mapped_column(default=False)
     lost_rows: Mapped[int] = mapped_column(default=0)
     checked_unix_s: Mapped[int | None] = mapped_column(default=None)
     fault: Mapped[Literal["missing", "changed"] | None] = mapped_column(String(10), default=None)

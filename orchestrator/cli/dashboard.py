@@ -33,7 +33,7 @@ def dashboard_link(
         raise bad_input(message, "nobody_named")
     ticket = _create_ticket(person, new_admin) if person else open_hub(url, token_file).dashboard_ticket()
     link = urljoin(url or (settings or load_hub_settings()).public_url or "", ticket.url)
-    return CommandResult({"url": link, "lasts_s": ticket.lasts_s}, link)
+    return CommandResult({"url": link, "ttl_s": ticket.ttl_s}, link)
 
 
 def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":

@@ -42,8 +42,8 @@ def invite(
         raise bad_input("the invite names the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
     letter = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
-    lasts_s = lasts_h * _HOUR_S
-    made = write_secret(lambda: api.invite_network(name, group=group, lasts_s=lasts_s), out, letter.text_with)
+    ttl_s = lasts_h * _HOUR_S
+    made = write_secret(lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, letter.text_with)
     return CommandResult(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
 
 

@@ -11,7 +11,7 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 
 if TYPE_CHECKING:
-    from contracts.api.drafts import OfferResponse
+    from contracts.api.drafts import TaskTemplateResponse
 
 models = CommandGroup(
     no_args_is_help=True, help="The adapters that final rounds ended with, and base models."
@@ -54,14 +54,14 @@ def add_template(
             build_task_folder("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
         spec = read_task_folder(folder)
         upload_task(api, spec, folder)
-    made = api.offer(spec.digest)
+    made = api.put_task_template(spec.digest)
     return CommandResult(made.model_dump(mode="json"), _format_template(made))
 
 
 @models.result_command("offers")
 def list_templates(api: Hub) -> CommandResult:
     """List the base models that admins can choose."""
-    return list_result(api.offers(), _format_template, "no base model is offered yet")
+    return list_result(api.task_templates(), _format_template, "no base model is offered yet")
 
 
 @models.result_command("withdraw")
@@ -69,10 +69,10 @@ def remove_template(
     api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]
 ) -> CommandResult:
     """Take an offer off the list."""
-    api.withdraw_offer(digest)
+    api.delete_task_template(digest)
     return CommandResult({"offer": digest}, f"{digest} is offered no more")
 
 
-def _format_template(made: "OfferResponse") -> str:
+def _format_template(made: "TaskTemplateResponse") -> str:
     rank = f" of rank {made.rank}" if made.rank else ""
     return f"{made.offer}  {made.base_model}, {made.method}{rank}, at most {made.max_tokens} tokens"

@@ -13,7 +13,7 @@ from orchestrator.common.private_files import private_file
 
 if TYPE_CHECKING:
     from contracts.api.enrolment import InviteResponse
-    from contracts.api.events import WebhookMade
+    from contracts.api.events import WebhookSecretResponse
     from contracts.api.identity import TokenResponse, TokenSecretResponse
 
 tokens = CommandGroup(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
@@ -36,9 +36,9 @@ def create(
     days: Annotated[int, typer.Option(min=1, max=366, help="How long it lasts.")] = 90,
 ) -> CommandResult:
     """Make a token; it cannot have more rights than the one that asks for it."""
-    lasts_s = days * _DAY_S
+    ttl_s = days * _DAY_S
     made = write_secret(
-        lambda: api.create_token(name, role, lasts_s=lasts_s, node=node, operations=operation or None), out
+        lambda: api.create_token(name, role, ttl_s=ttl_s, node=node, operations=operation or None), out
     )
     return CommandResult(made, f"token {made['token']} ({name}, {role}) is in {out}")
 
@@ -73,7 +73,7 @@ def revoke(number: NumberOption, api: Hub) -> CommandResult:
 
 
 def write_secret(
-    make: "Callable[[], TokenSecretResponse | WebhookMade | InviteResponse]",
+    make: "Callable[[], TokenSecretResponse | WebhookSecretResponse | InviteResponse]",
     out: Path,
     text: Callable[[str], str] = str,
 ) -> dict[str, Any]:

@@ -44,7 +44,7 @@ class StreamRepository(Repository):
         if reader.role not in UNRESTRICTED_ROLES:
             is_public = StreamRow.node.is_(None) & or_(*map(StreamRow.kind.startswith, PUBLIC_PREFIXES))
             query = query.where(is_public | StreamRow.node.in_([reader.node] if reader.node else []))
-        return list(map(EventResponse.of, self._session.scalars(query)))
+        return list(map(EventResponse.from_source, self._session.scalars(query)))
 
     def last_id(self) -> int:
         """The newest line's number; 0 without any."""

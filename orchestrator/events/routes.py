@@ -97,5 +97,7 @@ async def _lines(services: Services, caller: Principal, after: int) -> AsyncGene
 
 
 def _line(event: StreamEvent) -> str:
-    data = EventResponse.of(event.announcement, created_unix_s=event.created_unix_s).model_dump_json()
+    data = EventResponse.from_source(
+        event.announcement, created_unix_s=event.created_unix_s
+    ).model_dump_json()
     return f"id: {event.id}\nevent: {event.announcement.kind}\ndata: {data}\n\n"

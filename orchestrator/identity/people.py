@@ -183,4 +183,4 @@ def _person(unit: UnitOfWork, person: int) -> PersonRecord:
 
 def _answer(record: PersonRecord) -> PersonResponse:
     passkeys = [{"passkey": each.id, **vars(each)} for each in record.passkeys]
-    return PersonResponse.of(record, person=record.id, passkeys=passkeys)
+    return PersonResponse.from_source(record, person=record.id, passkeys=passkeys)

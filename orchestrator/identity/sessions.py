@@ -109,7 +109,7 @@ class SessionService:
         query = select(SessionRecord).filter_by(kind="session").where(is_open)
         with self.records.read() as unit:
             page = unit.page(query, SessionRecord.id, after, limit)
-        return page.shown_as(lambda record: SessionResponse.of(record, session=record.id))
+        return page.shown_as(lambda record: SessionResponse.from_source(record, session=record.id))
 
     def end(self, session: int) -> None:
         """Revoke a session and every credential that was created in it. Raises NotFound."""
@@ -135,7 +135,7 @@ def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequ
     ticket = secrets.token_urlsafe(32)
     # Kept until the end of the session that it may open: that end is bound to the token's own.
     keep_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
-    return TicketResponse(url=f"/login?ticket={ticket}", lasts_s=TICKET_S)
+    return TicketResponse(url=f"/login?ticket={ticket}", ttl_s=TICKET_S)
 
 
 def keep_session(

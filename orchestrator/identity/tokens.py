@@ -17,7 +17,7 @@ from pydantic import ConfigDict, Field
 from sqlalchemy import delete, select
 
 from collegium.system.files import atomic_writer
-from contracts.api.base import Integer, Name
+from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
@@ -57,7 +57,7 @@ class TokenOrder(Body):
                 "name": "nightly export",
                 "role": "auditor",
                 "operations": ["list_tasks", "list_rounds"],
-                "lasts_s": 604_800,
+                "ttl_s": 604_800,
             }
         },
     )
@@ -68,7 +68,7 @@ class TokenOrder(Body):
     operations: Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MAX_OPERATIONS)] | None = (
         None
     )
-    lasts_s: Annotated[Integer, Field(ge=60, le=LONGEST_LIFETIME_S)] = DEFAULT_LIFETIME_S
+    ttl_s: Annotated[StrictInteger, Field(ge=60, le=LONGEST_LIFETIME_S)] = DEFAULT_LIFETIME_S
 
 
 @dataclass(frozen=True)
@@ -84,8 +84,8 @@ class TokenService:
 
     def issue(self, role: Role, name: str, expires_unix_s: int | None = None, node: str | None = None) -> str:
         """A new token's secret, for whoever holds the database itself."""
-        lasts_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
-        request = TokenOrder.model_construct(name=name, role=role, node=node, lasts_s=lasts_s)
+        ttl_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
+        request = TokenOrder.model_construct(name=name, role=role, node=node, ttl_s=ttl_s)
         _require_sense(request)
         with self.records.write() as unit:
             return self.add(unit, request, issued_by="the hub").secret
@@ -103,7 +103,7 @@ class TokenService:
         permissions.require_fresh(caller, self.clock.now_unix_s())
         _require_sense(request)
         _require_within(caller, request.role, request.node, request.operations)
-        _require_no_longer(caller, self.clock.now_unix_s() + request.lasts_s)
+        _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
         with self.records.write() as unit:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
@@ -164,7 +164,7 @@ class TokenService:
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
-        return TokenSecretResponse.of(_answer(record), secret=secret)
+        return TokenSecretResponse.from_source(_answer(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
         """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
@@ -204,9 +204,9 @@ class TokenService:
             raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
         return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
-    def issue_to_signer(self, node: str, signer: str, lasts_s: int) -> TokenSecretResponse:
+    def issue_to_signer(self, node: str, signer: str, ttl_s: int) -> TokenSecretResponse:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
-        request = TokenOrder(name=f"operator of {node}", role="operator", node=node, lasts_s=lasts_s)
+        request = TokenOrder(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
         with self.records.write() as unit:
             revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
@@ -244,7 +244,7 @@ class TokenService:
             node=request.node,
             operations=None if request.operations is None else sorted(set(request.operations)),
             created_unix_s=now_unix_s,
-            expires_unix_s=now_unix_s + request.lasts_s,
+            expires_unix_s=now_unix_s + request.ttl_s,
             issued_by=issued_by,
             signer=signer,
             issuers=[*issuers],
@@ -252,7 +252,7 @@ class TokenService:
         remove_expired(unit, TokenRecord, now_unix_s)
         unit.add(new)
         unit.flush()
-        return TokenSecretResponse.of(_answer(new), secret=secret)
+        return TokenSecretResponse.from_source(_answer(new), secret=secret)
 
 
 def _of_node(unit: UnitOfWork, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
@@ -273,7 +273,7 @@ def _owned(unit: UnitOfWork, caller: Principal, token: int | None) -> TokenRecor
 
 
 def _answer(record: TokenRecord) -> TokenResponse:
-    return TokenResponse.of(record, token=record.id)
+    return TokenResponse.from_source(record, token=record.id)
 
 
 def _require_within(
@@ -302,7 +302,7 @@ def _require_sense(request: TokenOrder) -> None:
         raise UnprocessableError(f"no token may be named {request.name!r}")
     if (request.role == "operator") != (request.node is not None):
         raise UnprocessableError("an operator's token names its node, and no other token names one")
-    if request.lasts_s > LONGEST_LIFETIME_S:
+    if request.ttl_s > LONGEST_LIFETIME_S:
         raise UnprocessableError(f"a token lasts at most {LONGEST_LIFETIME_S} s")
     if request.operations is not None:
         unknown = set(request.operations) - permissions.operations_of(request.role)

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable
 
-from contracts.api.models import AccuracyResponse, Limit, ModelCardResponse
+from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
 
-LIMITS: dict[Limit, str] = {
+LIMITS: dict[CardLimitation, str] = {
     "reports_unchecked": "The figures of a report are the network's own word; no other party can check them.",
     "evaluated_by_admin": "An evaluation is the admin's measurement on the test set that it names.",
-    "scores_are_not_care": "Scores say what a proposal adds on the voters' own records, not how the model "
+    "no_clinical_validation": "Scores say what a proposal adds on the voters' own records, not how the model "
     "does in care.",
     "privacy_not_stated": "This card does not say how much privacy was spent.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
@@ -17,7 +17,7 @@ LIMITS: dict[Limit, str] = {
 _ACCURACY = ("accuracy", "95 % interval", "records")
 
 
-def as_markdown(card: ModelCardResponse) -> str:
+def render_markdown(card: ModelCardResponse) -> str:
     """The card."""
     model = card.model
     facts = (
@@ -40,13 +40,13 @@ def as_markdown(card: ModelCardResponse) -> str:
     data = (
         (
             each.node_name or each.node,
-            said.sites,
-            said.records,
-            _number(said.first_loss_nats),
-            _number(said.last_loss_nats),
+            reported.sites,
+            reported.records,
+            _number(reported.first_loss_nats),
+            _number(reported.last_loss_nats),
         )
         for each in card.networks
-        if (said := each.report) is not None
+        if (reported := each.report) is not None
     )
     evaluations = ((e.round, e.name, *_accuracy(e), f"{e.loss_nats:.4f}") for e in card.evaluations)
     strata = ((each.name, part.name, *_accuracy(part)) for each in card.results for part in each.strata)

@@ -6,7 +6,7 @@ from typing import Annotated, Self
 from fastapi import APIRouter
 from pydantic import Field, model_validator
 
-from contracts.api.base import Integer, ListPage, Name, Whole
+from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
@@ -24,7 +24,7 @@ router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=Authenticate
 MAX_STRATA = 1000
 """As many as a task's spec may have."""
 
-_Records = Annotated[Integer, Field(ge=1, lt=1 << 63)]
+_Records = Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
 
 
 class StratumRequest(Body):
@@ -32,7 +32,7 @@ class StratumRequest(Body):
 
     name: Annotated[str, Field(min_length=1, max_length=200), WithoutNull]
     records: _Records
-    correct: Whole
+    correct: NonNegativeInt
 
 
 class EvaluationRequest(Body):
@@ -46,7 +46,7 @@ class EvaluationRequest(Body):
     digest: Digest
     test_set_digest: Digest | None = None
     records: _Records
-    correct: Whole | None = None
+    correct: NonNegativeInt | None = None
     loss_nats: Annotated[Float, Field(ge=0)]
     strata: Annotated[tuple[StratumRequest, ...], Field(max_length=MAX_STRATA)] = ()
 
@@ -85,6 +85,6 @@ def list_task_evaluations(
     """A task's evaluations, by round and name; their strata are in a model's card."""
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.records.read() as unit:
-        found = unit[EvaluationRepository].of_task(task, paging.after(listing), paging.limit + 1)
+        found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)
     page = Page.of(found, paging.limit, lambda record: (record.round, record.name))
     return listing.answer(page.shown_as(EvaluationResponse.model_validate))

@@ -11,7 +11,7 @@ from orchestrator.events.rules import Announcement
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 
-MAX_OF_A_ROUND = 100
+MAX_EVALUATIONS_PER_ROUND = 100
 
 
 @dataclass(frozen=True)
@@ -32,9 +32,9 @@ class EvaluationService:
             task_of_unit(unit, record.task)
             if record.round != 0:
                 round_of_unit(unit, record.task, record.round)
-            others = unit[EvaluationRepository].of_round(record.task, record.round)
-            if len(others) >= MAX_OF_A_ROUND and record.name not in {each.name for each in others}:
-                raise Conflict(f"the round has {MAX_OF_A_ROUND} evaluations already")
+            others = unit[EvaluationRepository].list_for_round(record.task, record.round)
+            if len(others) >= MAX_EVALUATIONS_PER_ROUND and record.name not in {each.name for each in others}:
+                raise Conflict(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
             unit.merge(record)
             facts: dict[str, str | int | bool | None] = {
                 "name": record.name,

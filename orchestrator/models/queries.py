@@ -21,7 +21,7 @@ MAX_RESULTS = 20
 class EvaluationRepository(Repository):
     """Evaluations on test sets."""
 
-    def of_task(
+    def list_for_task(
         self, task: int, after: Key | None = None, limit: int | None = None
     ) -> list[EvaluationRecord]:
         """A task's evaluations by round and name: all, or some after such a pair."""
@@ -29,22 +29,22 @@ class EvaluationRepository(Repository):
         query = select(EvaluationRecord).filter_by(task=task).where(tuple_(*order) > (after or (-1, "")))
         return list(self._session.scalars(query.order_by(*order).limit(limit)))
 
-    def of_round(self, task: int, round_number: int) -> list[EvaluationRecord]:
+    def list_for_round(self, task: int, round_number: int) -> list[EvaluationRecord]:
         """A round's evaluations, in no order."""
         return list(self._session.scalars(select(EvaluationRecord).filter_by(task=task, round=round_number)))
 
-    def largest_of(self, digests: Collection[str]) -> dict[str, EvaluationResponse]:
+    def largest_by_digest(self, digests: Collection[str]) -> dict[str, EvaluationResponse]:
         """Of some adapters, the evaluation on the most records; by digest."""
         found = self._session.scalars(self._largest_first(digests)).all()
         largest = {each.digest: each for each in reversed(found)}
         return {digest: EvaluationResponse.model_validate(each) for digest, each in largest.items()}
 
     def curves(
-        self, tasks: Sequence[TaskResponse], *, only_ends: bool = False
+        self, tasks: Sequence[TaskResponse], *, first_and_last_only: bool = False
     ) -> dict[int, dict[int, EvaluationResponse]]:
         """By task and round, how a task's own models did on the test set of the newest with an accuracy.
 
-        With ``only_ends``, that one and the first adapter. One statement.
+        With ``first_and_last_only``, that one and the first adapter. One statement.
         """
         record, found = EvaluationRecord, {task.task: list[EvaluationRecord]() for task in tasks}
         is_model = select(LABELS.c.key).filter_by(label=Label.MODEL, value=record.digest).exists()
@@ -57,7 +57,7 @@ class EvaluationRepository(Repository):
             is_model & (record.round > 0) | is_first,
         )
         query = select(record).where(*wanted).order_by(record.round, record.records, record.name)
-        if only_ends:
+        if first_and_last_only:
             newest = (
                 select(record.task, func.max(record.round))
                 .where(*wanted)
@@ -69,14 +69,14 @@ class EvaluationRepository(Repository):
             found[each.task].append(each)
         return {
             task: {
-                each.round: EvaluationResponse.of(each)
+                each.round: EvaluationResponse.from_source(each)
                 for each in own
                 if _test_set(each) == _test_set(own[-1])
             }
             for task, own in found.items()
         }
 
-    def results_of(self, digest: str) -> tuple[ResultsResponse, ...]:
+    def list_results(self, digest: str) -> tuple[ResultsResponse, ...]:
         """An adapter's evaluations on the most records, with their strata."""
         query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MAX_RESULTS)
         return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
@@ -86,7 +86,7 @@ class EvaluationRepository(Repository):
         query = select(record).where(record.digest.in_(digests))
         return query.order_by(record.records.desc(), name, record.task, record.round)
 
-    def names_digest(self, digest: str) -> bool:
+    def references_digest(self, digest: str) -> bool:
         """Whether an evaluation is of that adapter."""
         query = select(EvaluationRecord.task).where(EvaluationRecord.digest == digest).limit(1)
         return self._session.scalar(query) is not None

@@ -9,8 +9,8 @@ from contracts.api.base import ListPage
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import ModelCardResponse, ModelResponse
 from contracts.digests import Digest
-from orchestrator.models.cards import as_markdown
-from orchestrator.models.service import ModelService, compare_models, newest_models
+from orchestrator.models.cards import render_markdown
+from orchestrator.models.service import ModelService, compare_models, list_newest_models
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
@@ -30,7 +30,7 @@ def list_models(
     """The models of final rounds, newest first; their bytes are artifacts."""
     listing = Listing(f"models of {task}", (int, int))
     with services.records.read() as unit:
-        return listing.answer(newest_models(unit, task, paging.after(listing), paging.limit))
+        return listing.answer(list_newest_models(unit, task, paging.after(listing), paging.limit))
 
 
 @router.get("/compare")
@@ -53,4 +53,4 @@ def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelC
 )
 def get_model_card(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> PlainTextResponse:
     """The same as a document for people (Markdown)."""
-    return PlainTextResponse(as_markdown(services[ModelService].card(digest)), media_type=_MARKDOWN)
+    return PlainTextResponse(render_markdown(services[ModelService].card(digest)), media_type=_MARKDOWN)

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
     AncestorResponse,
+    CardLimitation,
     ContributionResponse,
     ContributorResponse,
     EvaluationResponse,
-    Limit,
     ModelCardResponse,
     ModelResponse,
     NetworkResponse,
@@ -40,18 +40,20 @@ class ModelService:
     artifacts: ArtifactStore
 
     def card(self, digest: str) -> ModelCardResponse:
-        """As ``model_card``."""
+        """As ``build_model_card``."""
         with self.records.read() as unit:
-            return model_card(unit, self.artifacts, digest)
+            return build_model_card(unit, self.artifacts, digest)
 
 
-def newest_models(unit: UnitOfWork, task: int | None, after: Key | None, limit: int) -> Page[ModelResponse]:
+def list_newest_models(
+    unit: UnitOfWork, task: int | None, after: Key | None, limit: int
+) -> Page[ModelResponse]:
     """The models of all tasks or of one, newest first; a page's key is (task, round)."""
     found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
     return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
-def models_of(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
+def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
     """Some models, oldest first; a statement for each. Raises NotFound."""
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
@@ -62,21 +64,21 @@ def models_of(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]
 def compare_models(unit: UnitOfWork, a: str, b: str) -> ComparisonResponse:
     """The results of two adapters, on the largest test set that they share."""
     evaluations = unit[EvaluationRepository]
-    return ComparisonResponse.between(evaluations.results_of(a), evaluations.results_of(b))
+    return ComparisonResponse.between(evaluations.list_results(a), evaluations.list_results(b))
 
 
-def model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
+def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
     """A model's card; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
     state = _final_round(unit, digest)
     terms, names = task_of_unit(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
-    spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.results_of(digest)
+    spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.list_results(digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
     return ModelCardResponse(
-        model=_model_views(unit, [state], {each.digest: EvaluationResponse.of(each) for each in results[:1]})[
-            0
-        ],
+        model=_model_views(
+            unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
+        )[0],
         spec_digest=terms.spec_digest,
         base_model=str(spec.base_model.source),
         base_model_digest=spec.base_model.digest,
@@ -99,14 +101,14 @@ def model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> Model
             ),
         ),
         contributions=tuple(
-            ContributionResponse.of(proposal, round=each.round, node_name=names.get(proposal.node))
+            ContributionResponse.from_source(proposal, round=each.round, node_name=names.get(proposal.node))
             for each in ancestors
             for proposal in _accepted(each)
         ),
         networks=networks,
         evaluations=tuple(
             EvaluationResponse.model_validate(each)
-            for each in evaluations.of_task(state.task)
+            for each in evaluations.list_for_task(state.task)
             if each.round <= state.round
         ),
         results=results,
@@ -141,11 +143,13 @@ def _contributors(
         )
 
 
-def _limits(networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse]) -> Iterator[Limit]:
+def _limits(
+    networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse]
+) -> Iterator[CardLimitation]:
     yield "reports_unchecked"
     if results:
         yield "evaluated_by_admin"
-    yield from ("scores_are_not_care", "privacy_not_stated")
+    yield from ("no_clinical_validation", "privacy_not_stated")
     if any(each.rounds_accepted and each.report is None for each in networks):
         yield "reports_missing"
     if not any(each.strata for each in results):
@@ -163,18 +167,18 @@ def _model_views(
     nodes = {proposal.node for state in states for proposal in state.proposals}
     names = unit[NameRepository].of_subjects(nodes | {task.terms.spec_digest for task in tasks.values()})
     if evaluations is None:
-        evaluations = unit[EvaluationRepository].largest_of(
+        evaluations = unit[EvaluationRepository].largest_by_digest(
             {state.aggregate_digest or "" for state in states}
         )
     return [
-        ModelResponse.of(
+        ModelResponse.from_source(
             state,
             digest=state.aggregate_digest,
             task_name=names.get(tasks[state.task].terms.spec_digest),
             finished_unix_s=state.closed_unix_s,
             is_latest=tasks[state.task].parent_digest == state.aggregate_digest,
             trained_by=[
-                NetworkResponse.of(each, node_name=names.get(each.node)) for each in _accepted(state)
+                NetworkResponse.from_source(each, node_name=names.get(each.node)) for each in _accepted(state)
             ],
             evaluation=evaluations.get(state.aggregate_digest or ""),
         )

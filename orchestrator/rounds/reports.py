@@ -10,12 +10,12 @@ from orchestrator.common.errors import NotFound, TooLarge
 _MAX_REPORT_BYTES = 1 << 16
 
 
-def reports_of(
+def load_reports(
     state: RoundState, names: dict[str, str], artifacts: ArtifactStore
 ) -> tuple[ReportResponse, ...]:
     """The reports of a round's proposals."""
     return tuple(
-        ReportResponse.of(
+        ReportResponse.from_source(
             proposal,
             node_name=names.get(proposal.node),
             report=read_report(artifacts, proposal.report_digest),

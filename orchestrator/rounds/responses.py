@@ -13,35 +13,41 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import UnitOfWork
 
 
-def rounds_of_unit(unit: UnitOfWork, states: Sequence[RoundState], clock: Clock) -> tuple[RoundResponse, ...]:
+def build_round_responses(
+    unit: UnitOfWork, states: Sequence[RoundState], clock: Clock
+) -> tuple[RoundResponse, ...]:
     """What may be shown of some rounds of one task, given by number."""
     if not states:
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
     gas = unit[OutboxRepository].gas_of_rounds(states[0].task, states[0].round, states[-1].round)
-    return tuple(round_view(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
+    return tuple(build_round_response(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
 
 
-def fault_view(unit: UnitOfWork, result: ResultState) -> FaultResponse:
+def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse:
     """What may be shown of a result that has a fault."""
-    return FaultResponse.of(
+    return FaultResponse.from_source(
         result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
     )
 
 
-def round_view(unit: UnitOfWork, state: RoundState, gas: dict[str, int], now_unix_s: int) -> RoundResponse:
+def build_round_response(
+    unit: UnitOfWork, state: RoundState, gas: dict[str, int], now_unix_s: int
+) -> RoundResponse:
     """What may be shown of a round; without a statement."""
-    return RoundResponse.of(
+    return RoundResponse.from_source(
         state,
         final=unit[ProjectionRepository].is_final(state),
         sealed=sorted(state.seals, key=str.lower),
         proposals=[
-            ProposalResponse.of(each, standing=each.standing.name.lower() if each.standing else None)
+            ProposalResponse.from_source(each, standing=each.standing.name.lower() if each.standing else None)
             for each in state.proposals
         ],
         votes=[_vote_view(voter, state.vote_of(voter)) for voter in state.voters],
         points=[result for result in state.results if result.points != 0],
-        faults=[fault_view(unit, result) for result in state.results if result.fault is not Fault.NONE],
+        faults=[
+            build_fault_response(unit, result) for result in state.results if result.fault is not Fault.NONE
+        ],
         gas=gas,
         seconds=state.phase_seconds(now_unix_s),
     )

@@ -9,7 +9,7 @@ from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
 from orchestrator.common.pages import Key, Page
-from orchestrator.rounds.responses import fault_view
+from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
@@ -32,7 +32,7 @@ def list_points(
         found = unit[ProjectionRepository].results(
             "points", paging.after(listing) or (), paging.limit + 1, task, node
         )
-    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsResponse.of))
+    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsResponse.from_source))
 
 
 @router.get("/faults", operation_id="list_faults")
@@ -49,7 +49,9 @@ def list_faults(
         found = unit[ProjectionRepository].results(
             "fault", paging.after(listing) or (), paging.limit + 1, task, node
         )
-        return listing.answer(Page.of(found, paging.limit, _place).shown_as(partial(fault_view, unit)))
+        return listing.answer(
+            Page.of(found, paging.limit, _place).shown_as(partial(build_fault_response, unit))
+        )
 
 
 def _place(result: ResultState) -> Key:

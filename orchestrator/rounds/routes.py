@@ -13,8 +13,8 @@ from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
-from orchestrator.rounds.reports import reports_of
-from orchestrator.rounds.responses import rounds_of_unit
+from orchestrator.rounds.reports import load_reports
+from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
@@ -39,14 +39,14 @@ def list_rounds(
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
         task_of_unit(unit, task)
         page = Page.of(found, limit, lambda state: (state.round,))
-        return listing.answer(Page(rounds_of_unit(unit, page.items, services.clock), page.next_key))
+        return listing.answer(Page(build_round_responses(unit, page.items, services.clock), page.next_key))
 
 
 @router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
     """One round."""
     with services.records.read() as unit:
-        (answer,) = rounds_of_unit(unit, [round_of_unit(unit, task, round_number)], services.clock)
+        (answer,) = build_round_responses(unit, [round_of_unit(unit, task, round_number)], services.clock)
     return json_answer(answer, HTTPStatus.OK)
 
 
@@ -58,12 +58,12 @@ def list_reports(
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.records.read() as unit:
         state, names = round_of_unit(unit, task, round_number), unit[NameRepository].names()
-    found = reports_of(state, names, services[ArtifactService].store)
+    found = load_reports(state, names, services[ArtifactService].store)
     page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
     return listing.answer(page)
 
 
-class GrantOrder(Body):
+class GrantCreateRequest(Body):
     """Whom a grant is for."""
 
     node: Address
@@ -71,12 +71,16 @@ class GrantOrder(Body):
 
 @router.post(
     "/{round_number}/grants",
-    operation_id="give_grant",
+    operation_id="create_grant",
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(holds_a_secret)],
 )
-def give_grant(
-    task: TaskInPath, round_number: RoundInPath, order: GrantOrder, services: ServicesOfApp, caller: Caller
+def create_grant(
+    task: TaskInPath,
+    round_number: RoundInPath,
+    request: GrantCreateRequest,
+    services: ServicesOfApp,
+    caller: Caller,
 ) -> GrantResponse:
     """A token with which a drawn node moves the round's files; its last one for the task ends."""
-    return services[ArtifactService].grants.give(task, round_number, order.node, caller)
+    return services[ArtifactService].grants.give(task, round_number, request.node, caller)

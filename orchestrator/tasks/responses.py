@@ -9,13 +9,13 @@ from orchestrator.database import UnitOfWork
 from orchestrator.tasks.queries import SpecRepository
 
 
-def task_views(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
+def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
     """What may be shown of tasks, in as many statements as of one."""
-    headings = unit[SpecRepository].headings({task.terms.spec_digest for task in tasks})
+    summaries = unit[SpecRepository].summaries({task.terms.spec_digest for task in tasks})
     return [
-        TaskResponse.of(
+        TaskResponse.from_source(
             task,
-            **vars(headings[task.terms.spec_digest]),
+            **vars(summaries[task.terms.spec_digest]),
             final=unit[ProjectionRepository].is_final(task),
             status=task_status(task),
             spec_digest=task.terms.spec_digest,
@@ -26,9 +26,9 @@ def task_views(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskRespons
     ]
 
 
-def task_view(unit: UnitOfWork, task: TaskState) -> TaskResponse:
+def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
     """What may be shown of a task."""
-    return task_views(unit, [task])[0]
+    return build_task_responses(unit, [task])[0]
 
 
 def task_status(task: TaskState) -> TaskStatus:

@@ -15,7 +15,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
 from orchestrator.common.versions import version_of_task
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.tasks.responses import task_view, task_views
+from orchestrator.tasks.responses import build_task_response, build_task_responses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paging import Listing, PagingOfRequest
@@ -33,7 +33,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
     """All tasks on chain, by number."""
     with services.records.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
-        views = task_views(unit, found)
+        views = build_task_responses(unit, found)
     return _TASKS.answer(Page.of(views, paging.limit, lambda view: (view.task,)))
 
 
@@ -41,7 +41,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
     """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
     with services.records.read() as unit:
-        view = task_view(unit, task_of_unit(unit, task))
+        view = build_task_response(unit, task_of_unit(unit, task))
     response.headers["ETag"] = entity_tag(version_of_task(view))
     return view
 
@@ -57,7 +57,7 @@ def list_approvals(
         newest = unit[ProjectionRepository].approvals(task)
     digest = state.terms.digest
     views = (
-        ApprovalResponse.of(
+        ApprovalResponse.from_source(
             each, name=names.get(each.node), terms_digest=digest, block_number=each.changed_block
         )
         for each in (newest[node] for node in state.approved)
@@ -72,7 +72,7 @@ def approve_task(
 ) -> IntentResponse:
     """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
     permissions.require_node(caller, call.message.node)
-    return intent_view(services[MessageService].relay_of_task(task, call))
+    return intent_view(services[MessageService].relay_approval(task, call))
 
 
 @router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
@@ -81,4 +81,4 @@ def revoke_task(
 ) -> IntentResponse:
     """Relay a node's revocation of its approval, from the next round on."""
     permissions.require_node(caller, call.message.node)
-    return intent_view(services[MessageService].relay_of_task(task, call))
+    return intent_view(services[MessageService].relay_approval(task, call))

@@ -8,14 +8,14 @@ from sqlalchemy.orm import Mapped, mapped_column
 from orchestrator.database.base import DigestText, Record
 
 
-class SpecNote(Record):
-    """A spec's purpose, and whom the pages ask; ``offer`` is its ``OfferResponse`` while it is offered."""
+class SpecMetadata(Record):
+    """A spec's purpose, and whom the pages ask; ``task_template`` is its ``TaskTemplateResponse`` while it is offered."""
 
-    __tablename__ = "spec_notes"
+    __tablename__ = "spec_metadata"
 
     spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
     purpose: Mapped[str | None] = mapped_column(Text, default=None)
-    asked: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
+    requested_nodes: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
     source_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
     """The model that its first adapter was cut from, where that has other bytes."""
-    offer: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
+    task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)

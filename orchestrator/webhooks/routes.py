@@ -7,7 +7,7 @@ from fastapi import APIRouter, Depends, Path
 from pydantic import ConfigDict, Field
 
 from contracts.api.base import ListPage
-from contracts.api.events import DeliveryResponse, WebhookMade, WebhookResponse
+from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
@@ -35,10 +35,10 @@ class WebhookRequest(Body):
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
-def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookMade:
+def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookSecretResponse:
     """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
     made, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
-    return WebhookMade.of(made, secret=secret)
+    return WebhookSecretResponse.from_source(made, secret=secret)
 
 
 @router.get("")

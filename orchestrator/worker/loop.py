@@ -28,7 +28,7 @@ from orchestrator.composition import build_deliveries, open_artifacts, open_data
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
 from orchestrator.governance.council.service import release_actions
-from orchestrator.governance.drafts.service import note_new_specs
+from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
 from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
@@ -169,7 +169,7 @@ class Worker:
             if self.coordinators is not None:
                 self.coordinators.start(run)
         if self.artifacts is not None:
-            note_new_specs(self.outbox.records, self.artifacts)
+            index_new_specs(self.outbox.records, self.artifacts)
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
         return decided.has_queued
 

@@ -78,11 +78,11 @@ def is_named(unit: UnitOfWork, digest: str) -> bool:
     """Whether anything that is recorded names an artifact."""
     return (
         unit[ProjectionRepository].digest_is_named(digest)
-        or unit[GovernanceActionRepository].names_digest(digest)
+        or unit[GovernanceActionRepository].references_digest(digest)
         # Also the adapter and the report behind a seal.
-        or unit[OutboxRepository].names_digest(digest)
-        or unit[EvaluationRepository].names_digest(digest)
-        or unit[SpecRepository].names_digest(digest)
+        or unit[OutboxRepository].references_digest(digest)
+        or unit[EvaluationRepository].references_digest(digest)
+        or unit[SpecRepository].references_digest(digest)
     )
 
 

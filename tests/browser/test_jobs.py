@@ -116,7 +116,7 @@ def whole(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         world.artifacts.mkdir(exist_ok=True)
         (folder / "deployment.json").write_bytes(world.deployment.to_json())
         template = make_spec(world.store(INITIAL_ADAPTER), "template")
-        assert hub.ask("PUT", f"/v1/offers/{world.store(template.canonical_bytes())}").is_success
+        assert hub.ask("PUT", f"/v1/task-templates/{world.store(template.canonical_bytes())}").is_success
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
             tabs.close()
@@ -277,7 +277,7 @@ def test_an_operator_sees_its_sites_what_left_them_and_its_points(whole: Consort
     made = whole.hub.ask("POST", "/v1/tokens", {"name": "node", "role": "operator", "node": NEWCOMER.address})
     whole.hub.tokens["operator"], sites = made.json()["secret"], f"/v1/nodes/{NEWCOMER.address}/sites"
     status = {
-        "sites": [{"name": "North", "shares_summary": True}, {"name": "South", "ailment": "model_missing"}]
+        "sites": [{"name": "North", "shares_summary": True}, {"name": "South", "problem": "model_missing"}]
     }
     sent = {"kind": "update", "count": 3, "size_bytes": 600, "last_unix_s": int(time.time()), "with_noise": 0}
     summary = {"spec_digest": whole.world.specs[1].digest, "departures": [sent], "privacy": None}

@@ -49,7 +49,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
         nonce = world.registry.functions.nonces(by.address).call()
         message = Rotation(node=by.address, signer=signer, nonce=nonce, expiry_unix_s=NO_EXPIRY_UNIX_S)
         call = RelayRotation(message, message.sign(world.deployment.registry_domain, by.key))
-        intent = service.relay_of_node(by.address, call)
+        intent = service.relay_rotation(by.address, call)
 
         def is_settled() -> bool:
             outbox.run_once()

@@ -146,7 +146,7 @@ def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, worl
         assert hub.ask("POST", "/v1/nodes", other).status_code == 409
     assert hub.ask("DELETE", f"/v1/governance-actions/{mistyped.action.digest}").status_code == 204
     file = drafted(hub)
-    world.anvil.pass_time(actions.DRAFT_LASTS_S + 1)
+    world.anvil.pass_time(actions.DRAFT_TTL_S + 1)
     hub.until(file, "expired")
     assert hub.submit(file.signed(A).signed(B)) == "invalid_governance_action"
     anew = drafted(hub)

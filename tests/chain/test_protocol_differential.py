@@ -106,9 +106,9 @@ class Players:
             self.say_as_owner(
                 "consent", messages.GroupConsent, call.group, member=call.node, signer=call.signer
             )
-        lasts_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
+        ttl_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
         action = governance_actions.GovernanceAction.draft(
-            call, self.at, expiry_unix_s=self.chain.now_unix_s + lasts_s, salt=self.any_digest()
+            call, self.at, expiry_unix_s=self.chain.now_unix_s + ttl_s, salt=self.any_digest()
         )
         enough = ascending(self.random.sample(self.reference.members, self.reference.threshold))
         signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], ascending(self.people))

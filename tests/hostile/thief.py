@@ -11,7 +11,7 @@ MAY = "get_metrics"
 
 def attack(copy: RunningCopy, tally: Tally, times: int) -> None:
     """Every operation, and every right that a token could be talked into."""
-    order = {"name": "scraper", "role": "auditor", "operations": [MAY], "lasts_s": 3_600}
+    order = {"name": "scraper", "role": "auditor", "operations": [MAY], "ttl_s": 3_600}
     with copy.admin() as admin:
         token = admin.post("/v1/tokens", json=order).raise_for_status().json()["secret"]
     with copy.client(token, ADDRESS) as client:

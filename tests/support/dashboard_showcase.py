@@ -17,13 +17,13 @@ from contracts.task import TaskSpec
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.governance.drafts.rules import offer_of
+from orchestrator.governance.drafts.rules import describe_template
 from orchestrator.governance.enrolment.service import EnrolmentService, invite_digest
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.people import PeopleService, PersonOrder
 from orchestrator.identity.tokens import TokenService
-from orchestrator.rounds.comments.service import RemarkService, RemarkText
+from orchestrator.rounds.comments.service import CommentRequest, CommentService
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.attempts import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
@@ -111,17 +111,17 @@ def by(who: Principal, operation: str, task: int | None = None, node: str | None
     return Attempt(lambda: Deed(operation, "none", task, None, node), who.name, who.role)
 
 
-def declare(services: Services, node: str, ailment: str | None = None, days_left: int = 200) -> None:
+def declare(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
     """A network says how its two hospitals are."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
         {"name": f"{name} General", "shares_summary": True},
-        {"name": f"{name} West", "ailment": ailment},
+        {"name": f"{name} West", "problem": problem},
     ]
     ends_unix_s = services.clock.now_unix_s() + days_left * DAY_S
-    status = NetworkStatus.model_validate({"sites": sites, "certificate_ends_unix_s": ends_unix_s})
-    with attempting(by(operator_of(node), "declare_sites", node=node)):
-        services[StatusService].declare(operator_of(node), node, status)
+    status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": ends_unix_s})
+    with attempting(by(operator_of(node), "report_sites", node=node)):
+        services[StatusService].report(operator_of(node), node, status)
 
 
 def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
@@ -141,17 +141,19 @@ def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_
     return statement
 
 
-def offer(story: Story, spec: TaskSpec = SPEC) -> None:
-    """A spec's base model is on offer."""
+def task_template(story: Story, spec: TaskSpec = SPEC) -> None:
+    """A spec's base model is on task_template."""
     with story.records.write() as unit:
-        unit[SpecRepository].note(spec.digest, spec.purpose).offer = offer_of(spec).model_dump(mode="json")
+        unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
+            spec
+        ).model_dump(mode="json")
 
 
 def tell(story: Story, app: FastAPI) -> str:
     """All of it; the digest of the order that waits."""
     services: Services = app.state.services
     story.found(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
-    offer(story)
+    task_template(story)
     story.evaluate(0, 17)
     for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
         # The round that is shown step by step, so that each network has a time of its own.
@@ -161,11 +163,11 @@ def tell(story: Story, app: FastAPI) -> str:
         story.evaluate(number, correct)
     story.fine(3, BIRS)
     with attempting(by(operator_of(BIRS), "explain_fault", TASK, BIRS)):
-        said = RemarkText(reason="Power cut at Birs General from 19:30 to 21:10.")
-        services[RemarkService].on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
+        said = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
+        services[CommentService].comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
     _second_task(story, services)
-    with attempting(by(operator_of(AARE), "declare_withdrawal", TASK, AARE)):
-        services[WithdrawalService].declare(operator_of(AARE), AARE, TASK, 3, 2)
+    with attempting(by(operator_of(AARE), "report_withdrawal", TASK, AARE)):
+        services[WithdrawalService].report(operator_of(AARE), AARE, TASK, 3, 2)
     apply(services)
     with attempting(by(ADMIN, "pause_task", 2)):
         action = services[GovernanceActionService].change_task(Pause(task=2), None)
@@ -181,10 +183,10 @@ def tell(story: Story, app: FastAPI) -> str:
     with story.at_once():
         story.train(4)
         story.commit(4, (AARE, DOUBS))
-    for node, ailment, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
-        declare(services, node, ailment, days_left)
+    for node, problem, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
+        declare(services, node, problem, days_left)
     declare(services, DOUBS, "not_connected")
-    services[StatusService].declare_egress(operator_of(BIRS), BIRS, "Birs General", _summary(story))
+    services[StatusService].report_egress(operator_of(BIRS), BIRS, "Birs General", _summary(story))
     services[AuditSelfCheck].run_once()
     return action.action
 
@@ -194,12 +196,12 @@ def _second_task(story: Story, services: Services) -> None:
     story.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
     with story.records.write() as unit:
         unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
-        unit[SpecRepository].note(_SECOND.digest, _SECOND.purpose)
+        unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
     story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))
     story.happen(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
     with attempting(by(operator_of(CASSARATE), "decline_task", 2, CASSARATE)):
-        said = RemarkText(reason="Our radiology writes no structured reports.")
-        services[RemarkService].decline(operator_of(CASSARATE), 2, CASSARATE, said)
+        said = CommentRequest(reason="Our radiology writes no structured reports.")
+        services[CommentService].decline(operator_of(CASSARATE), 2, CASSARATE, said)
 
 
 def _summary(story: Story) -> EgressSummary:

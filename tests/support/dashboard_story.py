@@ -213,7 +213,7 @@ class Story:
         with self.records.write() as unit:
             for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
                 unit[NameRepository].set_name(named, name)
-            unit[SpecRepository].note(SPEC.digest, SPEC.purpose)
+            unit[SpecRepository].upsert(SPEC.digest, SPEC.purpose)
         with self.at_once():
             self.seat_council()
             for group, node in enumerate(NAMES, start=1):
@@ -233,9 +233,9 @@ class Story:
         """A node approves the task."""
         self.happen(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
 
-    def enter(self, number: int, phase: Phase, lasts_s: int = 0, after_s: int = 1) -> None:
+    def enter(self, number: int, phase: Phase, ttl_s: int = 0, after_s: int = 1) -> None:
         """The round moves to a phase that may last so long."""
-        deadline = self.time_unix_s + after_s + lasts_s if lasts_s else 0
+        deadline = self.time_unix_s + after_s + ttl_s if ttl_s else 0
         self.happen(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
 
     def request(self, number: int) -> None:

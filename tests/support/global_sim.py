@@ -390,7 +390,9 @@ class SimHub:
         self._take(Phase.ATTESTING, attestation)
         self.chain.attestations[attestation.node] = attestation
 
-    def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
+    def report_absences(
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+    ) -> None:
         self.absences[phase] = {note.node: note.reason for note in notes}
 
     def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:

@@ -13,7 +13,7 @@ from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.clock import Clock, SystemClock
-from contracts.api.status import EgressSummary, NetworkStatus, SiteNews, SiteStatus
+from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import shown
@@ -100,31 +100,31 @@ class StatusReporter:
         news = {site.name: news_of(self._news_folder, site.name) for site in self._observed.sites}
         status = merge_heartbeats(self._observed, news, self._clock.now_unix_s())
         if status != self._reported:
-            self._hub.declare_sites(self._node, status)
+            self._hub.report_sites(self._node, status)
             self._reported = status
         shared = {name: each.summary for name, each in news.items() if each and each.summary}
         self._summaries = {name: sent for name, sent in self._summaries.items() if sent == shared.get(name)}
         if now_s >= self._summaries_at_s:
             self._summaries_at_s = now_s
             for name in sorted(shared.keys() - self._summaries.keys()):
-                self._hub.declare_egress(self._node, name, shared[name])
+                self._hub.report_egress(self._node, name, shared[name])
                 self._summaries[name] = shared[name]
                 self._summaries_at_s += SUMMARY_INTERVAL_S
 
 
 def merge_heartbeats(
-    observed: NetworkStatus, news: Mapping[str, SiteNews | None], now_unix_s: float
+    observed: NetworkStatus, news: Mapping[str, SiteHeartbeat | None], now_unix_s: float
 ) -> NetworkStatus:
     """What is seen now, and for the rest what each site said in its last job."""
 
     def merge_site(site: SiteStatus) -> SiteStatus:
-        heartbeat = news.get(site.name) or SiteNews(name=site.name)
-        ends_unix_s = heartbeat.certificate_ends_unix_s
+        heartbeat = news.get(site.name) or SiteHeartbeat(name=site.name)
+        ends_unix_s = heartbeat.certificate_expires_unix_s
         expires_soon = ends_unix_s is not None and ends_unix_s < now_unix_s + RENEWAL_WINDOW_DAYS * DAY_S
         return SiteStatus(
             name=site.name,
-            ailment=site.ailment or heartbeat.ailment or ("certificate_ends" if expires_soon else None),
-            certificate_ends_unix_s=ends_unix_s,
+            problem=site.problem or heartbeat.problem or ("certificate_expiring" if expires_soon else None),
+            certificate_expires_unix_s=ends_unix_s,
             shares_summary=heartbeat.summary is not None,
         )
 

@@ -210,7 +210,7 @@ def withdraw(
             Client(settings.hub_url, token, transport=transport_of(settings)) as hub,
         ):
             number, first = resolve_round(hub, task, first_round)
-            found = hub.declare_withdrawal(settings.address, task=number, first_round=first, records=records)
+            found = hub.report_withdrawal(settings.address, task=number, first_round=first, records=records)
     print_result(found.model_dump(mode="json"), format_checks(found), as_json)
 
 

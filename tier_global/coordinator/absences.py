@@ -55,7 +55,7 @@ class Absences:
             for node, reason in found.items()
         ]
         try:
-            self._hub.note_absences(view.task, view.round, view.phase, notes)
+            self._hub.report_absences(view.task, view.round, view.phase, notes)
         except (HubRejectedError, HubUnavailableError) as error:
             log.warning("who is missing could not be told: %s", error)
         else:

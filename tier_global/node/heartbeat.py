@@ -11,7 +11,7 @@ from pathlib import Path
 from pydantic import ValidationError
 
 from collegium.system.files import atomic_write
-from contracts.api.status import NEWS, NEWS_FILE, SiteNews
+from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE, SiteHeartbeat
 
 NEWS_FOLDER = "sites"
 _MAX_BYTES = 1 << 23
@@ -22,9 +22,9 @@ log = logging.getLogger("collegium.node")
 def keep_news(out: Path, folder: Path) -> None:
     """Keep the news among a job's results, if there are any. Never raises: no round depends on them."""
     try:
-        for news in NEWS.validate_json(read_plain(out / NEWS_FILE)):
+        for news in HEARTBEATS.validate_json(read_plain(out / HEARTBEATS_FILE)):
             folder.mkdir(mode=0o700, exist_ok=True)
-            kept = news.after(news_of(folder, news.name))
+            kept = news.merge(news_of(folder, news.name))
             atomic_write(folder / f"{news.name}.json", kept.model_dump_json().encode())
     except FileNotFoundError:
         pass
@@ -32,10 +32,10 @@ def keep_news(out: Path, folder: Path) -> None:
         log.warning("what the hospitals said of themselves is not kept: %s", type(error).__name__)
 
 
-def news_of(folder: Path, site: str) -> SiteNews | None:
+def news_of(folder: Path, site: str) -> SiteHeartbeat | None:
     """What was last heard of a site; None where nothing was, or it cannot be read."""
     try:
-        return SiteNews.model_validate_json(read_plain(folder / f"{site}.json"))
+        return SiteHeartbeat.model_validate_json(read_plain(folder / f"{site}.json"))
     except (OSError, ValidationError):
         return None
 

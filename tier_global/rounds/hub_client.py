@@ -92,7 +92,9 @@ class Hub(Store, Protocol):
     def attest(self, attestation: Attestation, signature: str) -> None:
         """Hand in a signed attestation."""
 
-    def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
+    def report_absences(
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+    ) -> None:
         """Say what keeps those who have handed nothing in, in place of what was said before."""
 
 
@@ -186,7 +188,9 @@ class HttpHub(HttpStore):
     def attest(self, attestation: Attestation, signature: str) -> None:
         self._hand_in("attestations", attestation, signature=signature)
 
-    def note_absences(self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]) -> None:
+    def report_absences(
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+    ) -> None:
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 

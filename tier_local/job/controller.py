@@ -23,7 +23,7 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
 from contracts.adapter.manifest import Tensors
-from contracts.api.status import SiteNews
+from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.sanitize import shown
 from contracts.task import TaskSpec
@@ -77,7 +77,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def __init__(self) -> None:
         # The answers of sites that fail are looked at here, and are no reason for NVFlare to panic.
         super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
-        self._news: dict[str, SiteNews] = {}
+        self._news: dict[str, SiteHeartbeat] = {}
 
     def run(self) -> None:
         """Ask, fold, write; a failure becomes an outcome too, so that nobody waits for nothing."""
@@ -219,9 +219,9 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def _hear(self, answer: FLModel) -> None:
         site = _site_name(answer)
         earlier = self._news.get(site)
-        news = decode_heartbeat(site, answer.meta).after(earlier)
+        news = decode_heartbeat(site, answer.meta).merge(earlier)
         # In a rehearsal, a yes to voting does not take back a no to training.
-        self._news[site] = news.model_copy(update={"ailment": news.ailment or (earlier and earlier.ailment)})
+        self._news[site] = news.model_copy(update={"problem": news.problem or (earlier and earlier.problem)})
 
 
 def _publish_adapters(

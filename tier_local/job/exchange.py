@@ -15,7 +15,7 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
-from contracts.api.status import Ailment, SiteNews
+from contracts.api.status import Ailment, SiteHeartbeat
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import first_fault
@@ -175,7 +175,7 @@ class SiteFile(_JsonFile):
     """The hospital's own policy."""
     state_folder: Path | None = None
     """Where the hospital keeps its egress log; there is one wherever there is a policy."""
-    certificate_ends_unix_s: int | None = None
+    certificate_expires_unix_s: int | None = None
     """Of a site with a kit. The server sees that certificate at every connection."""
 
     @classmethod
@@ -232,7 +232,7 @@ class Outcome(_JsonFile):
     sites_left_out: dict[SiteName, ExclusionReason] = {}
     objections: tuple[DryRunFailure, ...] = ()
     """In a rehearsal."""
-    news: tuple[SiteNews, ...] = ()
+    news: tuple[SiteHeartbeat, ...] = ()
     """Of those that said anything, also where the job failed."""
 
 
@@ -323,18 +323,18 @@ def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
         raise JobFailedError("the rule of a refusal is none of this version") from error
 
 
-def encode_heartbeat(news: SiteNews) -> Meta:
+def encode_heartbeat(news: SiteHeartbeat) -> Meta:
     """What a site says of itself, to go with the metadata of an answer."""
     return {_HEARTBEAT: news.model_dump_json(exclude_defaults=True)}
 
 
-def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteNews:
+def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
     """What an answer tells of its site. News that make no sense are not heard: no job fails of them."""
     try:
-        said = SiteNews.model_validate_json(meta[_HEARTBEAT])
+        said = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):
-        said = SiteNews(name=site)
-    return said.model_copy(update={"name": site, "ailment": _decode_site_issue(meta)})
+        said = SiteHeartbeat(name=site)
+    return said.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
 
 
 def _decode_site_issue(meta: Mapping[str, Any]) -> Ailment | None:

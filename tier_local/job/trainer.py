@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.api.status import SiteNews
+from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import strata_of
@@ -351,7 +351,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], wire: FileTranspo
         is_simulated=site.is_simulated,
     )
     said = _run_assignment(site, assignment, guard, wire)
-    news = SiteNews(name=site.site, certificate_ends_unix_s=site.certificate_ends_unix_s)
+    news = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # The summary does not count dry runs, so a mere yes brings no new one.
     if is_failure(said) or not (assignment.is_precheck or assignment.is_dry_run):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from contracts.api.status import (
     MAX_SUMMARY_TASKS,
     DepartureKind,
-    Departures,
     EgressSummary,
+    EgressTotals,
     Privacy,
     PrivacyBudget,
     TaskEgress,
@@ -59,7 +59,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
         left = [(entry, part) for entry in newest_first for part in entry.parts if part.what == what]
         if left:
             departures.append(
-                Departures(
+                EgressTotals(
                     kind=kind,
                     count=len(left),
                     size_bytes=sum(part.size_bytes for _, part in left),

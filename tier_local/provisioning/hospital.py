@@ -188,7 +188,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
                 "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
     ends_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.write_site_file(hospital.site_file().model_copy(update={"certificate_ends_unix_s": ends_unix_s}))
+    kit.write_site_file(hospital.site_file().model_copy(update={"certificate_expires_unix_s": ends_unix_s}))
     return kit
 
 

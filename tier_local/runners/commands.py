@@ -9,7 +9,7 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
-from contracts.api.status import NEWS, NEWS_FILE
+from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.network_policy import NetworkPolicy
@@ -234,7 +234,7 @@ def run_job(request: JobRequest) -> JobResult:
         )
     started = time.monotonic()
     request.check_deadline()
-    for name in (LOG_FILE, NEWS_FILE):
+    for name in (LOG_FILE, HEARTBEATS_FILE):
         request.out_folder.joinpath(name).unlink(missing_ok=True)
     run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
     outcome, adapter = run_by[request.network.environment](request)
@@ -242,7 +242,7 @@ def run_job(request: JobRequest) -> JobResult:
     if news := tuple(each for each in outcome.news if each.name in names):
         # For the node's status only: no job fails of it.
         with suppress(OSError):
-            atomic_write(request.out_folder / NEWS_FILE, NEWS.dump_json(news))
+            atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(news))
     if outcome.exit_code is ExitCode.BAD_INPUT:
         raise InvalidInputError(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:

@@ -21,13 +21,13 @@ def get_network_status(network: Network) -> NetworkStatus:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
     ends = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
-    ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_away")
+    ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(OSError, JobFailedError):
         # A server that was not started again after a renewal still shows its old certificate.
         ends.append(fetch_server_validity(kit)[1])
         there = list_connected_sites(kit)
         ailments = {name: None if name in there else "not_connected" for name in names}
     return NetworkStatus(
-        sites=tuple(SiteStatus(name=name, ailment=ailment) for name, ailment in ailments.items()),
-        certificate_ends_unix_s=int(min(ends).timestamp()),
+        sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in ailments.items()),
+        certificate_expires_unix_s=int(min(ends).timestamp()),
     )

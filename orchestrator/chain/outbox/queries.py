@@ -131,7 +131,7 @@ class OutboxRepository(Repository):
             gas.setdefault(round_number, {})[kind] = int(used)
         return gas
 
-    def names_digest(self, digest: str) -> bool:
+    def references_digest(self, digest: str) -> bool:
         """Whether the call of any intent, whatever became of it, names the digest."""
         query = select(IntentRow.id).where(
             as_type(IntentRow.payload, String).contains(digest, autoescape=True)

@@ -225,4 +225,6 @@ def retry_delay_s(attempts: int, longest_s: int = LONGEST_RETRY_S) -> int:
 
 def intent_view(intent: Intent) -> IntentResponse:
     """What may be shown of an intent."""
-    return IntentResponse.of(intent, intent=intent.id, final=intent.is_final, **vars(subject_of(intent.call)))
+    return IntentResponse.from_source(
+        intent, intent=intent.id, final=intent.is_final, **vars(subject_of(intent.call))
+    )

@@ -17,7 +17,7 @@ from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import words_for
 from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.routes import download
+from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.web.bodies import WithoutNull
 
 router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)
@@ -75,7 +75,7 @@ def check_again(visit: Visitor) -> Response:
 @router.get("/log.jsonl", name="export_audit_log")
 def export(visit: Visitor) -> Response:
     """What `collegium audit verify` reads."""
-    return download(
+    return stream_download(
         visit.request, visit.session, visit.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
     )
 

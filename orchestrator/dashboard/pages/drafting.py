@@ -6,35 +6,35 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 from pydantic import TypeAdapter
 
-from contracts.api.drafts import DraftFault, DraftPreview, TaskDraft
+from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.governance.drafts.rules import InvalidDraft, draft_in_form
+from orchestrator.governance.drafts.rules import InvalidDraftError, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 STEPS = {
-    "model": ("name", "purpose", "offer"),
+    "model": ("name", "purpose", "task_template"),
     "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion"),
     "training": ("steps", "batch_size", "learning_rate", "rule"),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
         *("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s", "notice_s"),
     ),
-    "networks": ("asked",),
+    "networks": ("requested_nodes",),
     "terms": (),
 }
 """The fields of ``TaskDraft`` that each step has."""
 _NAMES = list(STEPS)
 _OF_ONE_KIND = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
 _VALUES = TypeAdapter(dict[str, Any])
-_LISTS = ("labels", "strata", "asked")
+_LISTS = ("labels", "strata", "requested_nodes")
 
 
 @form_at(router, "/tasks/new", "draft_task")
@@ -47,18 +47,20 @@ def draft_task(
     drafts = visit.services[DraftService]
     if visit.request.method == "GET":
         begun = (
-            drafts.of_task(like, start_from)
+            drafts.draft_from_task(like, start_from)
             if like
-            else TaskDraft.model_construct(name="", offer="", kind="choices")
+            else TaskDraft.model_construct(name="", task_template="", kind="choices")
         )
         step, go, values = _NAMES[0], "show", begun.model_dump(mode="json")
     else:
         step, go = visit.form.get("step", ""), visit.form.get("go", "next")
         values = _with_step(visit, step)
     draft, preview = _tried(drafts, values)
-    if step == "networks" and not values["asked"]:  # to the API, nobody means everybody
+    if step == "networks" and not values["requested_nodes"]:  # to the API, nobody means everybody
         preview = DraftPreview(
-            fault=DraftFault(field="asked", code="too_few_groups", detail="nobody is asked")
+            fault=DraftProblem(
+                field="requested_nodes", code="too_few_groups", detail="nobody is requested_nodes"
+            )
         )
     place, fault = _NAMES.index(step), preview.fault
     at_fault = next(
@@ -73,7 +75,7 @@ def draft_task(
             "values": values,
             "preview": preview,
             "fault": fault if is_stuck or place == len(STEPS) - 1 else None,
-            "offers": whole.unit[SpecRepository].offers(),
+            "task_templates": whole.unit[SpecRepository].task_templates(),
             "members": [each for each in whole.nodes.values() if each.admitted],
             "has_treasury": visit.services[Deployment].treasury is not None,
         }
@@ -94,7 +96,11 @@ def _with_step(visit: Visit, step: str) -> dict[str, Any]:
     for name in fields:
         text = visit.form.get(name, "").replace("\r\n", "\n").strip()
         lines = [line.strip() for line in text.split("\n") if line.strip()]
-        special = {"labels": lines, "asked": visit.form.getlist("asked"), "with_money": bool(text)}
+        special = {
+            "labels": lines,
+            "requested_nodes": visit.form.getlist("requested_nodes"),
+            "with_money": bool(text),
+        }
         values[name] = special.get(name, text.replace(",", ".") if name == "learning_rate" else text)
     return values
 
@@ -103,7 +109,7 @@ def _tried(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | No
     # What belongs to the other kind of records stays in the form, for who changes their mind.
     unused = [name for kind, own in _OF_ONE_KIND.items() if kind != values.get("kind") for name in own]
     try:
-        draft = draft_in_form({name: value for name, value in values.items() if name not in unused})
-    except InvalidDraft as error:
+        draft = parse_draft_form({name: value for name, value in values.items() if name not in unused})
+    except InvalidDraftError as error:
         return None, DraftPreview(fault=error.fault)
     return draft, drafts.preview(draft)

@@ -10,11 +10,11 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
 from orchestrator.dashboard.visit import Visitor
-from orchestrator.governance.members.status import privacy_spent
-from orchestrator.governance.members.withdrawals import withdrawals_touching
+from orchestrator.governance.members.status import load_privacy_spent
+from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
-from orchestrator.models.service import compare_models, model_card, models_of, newest_models
-from orchestrator.reports.compliance.routes import download
+from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
+from orchestrator.reports.compliance.routes import stream_download
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
@@ -28,7 +28,7 @@ def show_models(
 ) -> Response:
     """Newest first; of one task, or of all."""
     with visit.reading() as whole:
-        page = newest_models(
+        page = list_newest_models(
             whole.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
         )
         tasks = [whole.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
@@ -40,7 +40,7 @@ def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROW
     """Two models, the older one first; or one, after its task's initial adapter."""
     with visit.reading() as whole:
         chosen = set(model)
-        pair = models_of(whole.unit, chosen) if len(chosen) in (1, 2) else []
+        pair = load_models(whole.unit, chosen) if len(chosen) in (1, 2) else []
         if len(pair) == 1:
             initial_adapter = whole.task(pair[0].task).terms.initial_adapter_digest
             pair.insert(0, pair[0].model_copy(update={"round": 0, "digest": initial_adapter}))
@@ -52,14 +52,14 @@ def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROW
 def show_model(digest: ModelInPath, visit: Visitor) -> Response:
     """A model's card, to be read or printed."""
     with visit.reading() as whole:
-        card = model_card(whole.unit, visit.services[ArtifactService].store, digest)
+        card = build_model_card(whole.unit, visit.services[ArtifactService].store, digest)
         return visit.page(
             "models/card",
             whole=whole,
             card=card,
             task=whole.task(card.model.task),
-            privacy=privacy_spent(whole.unit, card.model.task),
-            withdrawals=withdrawals_touching(whole.unit, digest=digest),
+            privacy=load_privacy_spent(whole.unit, card.model.task),
+            withdrawals=list_related_withdrawals(whole.unit, digest=digest),
         )
 
 
@@ -70,7 +70,7 @@ def download_file(
     """An artifact that the chain has made public, under the name that `collegium local` expects."""
     artifacts = visit.services[ArtifactService]
     size_bytes = artifacts.size_bytes(digest, visit.session)
-    file = download(
+    file = stream_download(
         visit.request, visit.session, artifacts.store.chunks(digest), name, "application/octet-stream"
     )
     file.headers["Content-Length"] = str(size_bytes)

@@ -18,10 +18,10 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
-from orchestrator.governance.members.status import NEVER_HEARD, egress_of, statuses
-from orchestrator.governance.members.withdrawals import withdrawals_of_node
+from orchestrator.governance.members.status import NO_STATUS, load_egress, load_statuses
+from orchestrator.governance.members.withdrawals import list_node_withdrawals
 from orchestrator.options import AppOptions
-from orchestrator.reports.overview.alerts import troubles_of_network
+from orchestrator.reports.overview.alerts import find_network_problems
 from orchestrator.web.paths import NodeInPath
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
@@ -33,7 +33,7 @@ _RESULTS = 10
 def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = "") -> Response:
     """Can all take part?"""
     with visit.reading() as whole:
-        heard = statuses(whole.unit, visit.session.node) if visit.may("list_sites") else {}
+        heard = load_statuses(whole.unit, visit.session.node) if visit.may("list_sites") else {}
         pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
         asking = whole.unit.scalars(pending).all() if visit.may("list_enrolments") else ()
         return visit.page(
@@ -41,8 +41,8 @@ def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = 
             whole=whole,
             shown=[each for each in whole.nodes.values() if name.strip().lower() in str(each.name).lower()],
             statuses=heard,
-            troubles={
-                node: troubles_of_network(node, each, whole.now_unix_s) for node, each in heard.items()
+            problems={
+                node: find_network_problems(node, each, whole.now_unix_s) for node, each in heard.items()
             },
             asking=list(map(EnrolmentResponse.model_validate, asking)),
         )
@@ -59,7 +59,7 @@ def invite(visit: Visitor) -> Response:
             request.network, options.public_url, options.hub_ca, visit.services[Deployment]
         )
         made = visit.services[EnrolmentService].invite(
-            visit.session, request.network, request.group, request.lasts_s
+            visit.session, request.network, request.group, request.ttl_s
         )
         return visit.page("networks/invitation", invite=made, text=letter.text_with(made.secret))
 
@@ -75,15 +75,19 @@ def show_network(node: NodeInPath, visit: Visitor) -> Response:
     with visit.reading() as whole:
         unit = whole.unit
         node_of_unit(unit, node)
-        status = statuses(unit, node).get(node, NEVER_HEARD) if is_open and visit.may("list_sites") else None
+        status = (
+            load_statuses(unit, node).get(node, NO_STATUS) if is_open and visit.may("list_sites") else None
+        )
         return visit.page(
             "networks/network",
             whole=whole,
             network=whole.nodes[node],
             status=status,
-            troubles=[] if status is None else troubles_of_network(node, status, whole.now_unix_s),
-            egress=egress_of(unit, node) if is_open and visit.may("list_egress") else None,
-            withdrawals=withdrawals_of_node(unit, node) if is_open and visit.may("list_withdrawals") else (),
+            problems=[] if status is None else find_network_problems(node, status, whole.now_unix_s),
+            egress=load_egress(unit, node) if is_open and visit.may("list_egress") else None,
+            withdrawals=list_node_withdrawals(unit, node)
+            if is_open and visit.may("list_withdrawals")
+            else (),
             results=whole.chain.newest_results(node, _RESULTS),
         )
 
@@ -98,7 +102,9 @@ def dismiss(node: NodeInPath, visit: Visitor) -> Response:
 
     def draft() -> str:
         if enrolment is None:
-            return action_page(visit.services[GovernanceActionService].draft_alone(Dismiss(node=node)).action)
+            return action_page(
+                visit.services[GovernanceActionService].draft_action(Dismiss(node=node)).action
+            )
         return action_page(visit.services[EnrolmentService].end(enrolment).action)
 
     return visit.ask("dismiss", f"/networks/{node}", draft, name=name)

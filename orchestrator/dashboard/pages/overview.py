@@ -15,14 +15,14 @@ from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
 from orchestrator.dashboard.visit import Visitor
 from orchestrator.events.queries import StreamRepository
-from orchestrator.reports.overview.alerts import overview
-from orchestrator.rounds.responses import fault_view
+from orchestrator.reports.overview.alerts import build_overview
+from orchestrator.rounds.responses import build_fault_response
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 _EVENTS, _ROWS = 9, 25
 _TOLD = (
-    *("enrolment.received", "node.admitted", "node.dismissed", "withdrawal.declared"),
+    *("enrolment.received", "node.admitted", "node.dismissed", "withdrawal.reported"),
     *(
         f"task.{each}"
         for each in ("created", "approved", "declined", "revoked", "paused", "unpaused", "ended")
@@ -44,7 +44,7 @@ def show_overview(visit: Visitor) -> Response:
         return visit.page(
             "overview",
             whole=whole,
-            overview=overview(whole, visit.session),
+            overview=build_overview(whole, visit.session),
             tasks=shown,
             accuracies=accuracies(whole, shown),
             events=whole.unit[StreamRepository].newest(visit.session, _EVENTS, kinds=_TOLD),
@@ -66,6 +66,6 @@ def show_ledger(
         return visit.page(
             "ledger",
             whole=whole,
-            faults=[fault_view(whole.unit, each) for each in whole.chain.newest_faults(_ROWS)],
+            faults=[build_fault_response(whole.unit, each) for each in whole.chain.newest_faults(_ROWS)],
             intents=intents.shown_as(lambda intent: (intent_view(intent), intent.changed_unix_s)),
         )

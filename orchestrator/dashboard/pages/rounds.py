@@ -16,10 +16,10 @@ from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models
-from orchestrator.rounds.absences.responses import absences, notes_of_rounds
-from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
+from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
+from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.reports import read_report
-from orchestrator.rounds.responses import round_view, rounds_of_unit
+from orchestrator.rounds.responses import build_round_response, build_round_responses
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
 
 router = APIRouter(
@@ -43,8 +43,8 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
             whole=whole,
             task=found,
             **about(visit, found),
-            round=rounds_of_unit(unit, [state], visit.services.clock)[0],
-            absences=absences(state, notes_of_rounds(unit, task, round_number, round_number)),
+            round=build_round_responses(unit, [state], visit.services.clock)[0],
+            absences=build_absences(state, load_absence_notes(unit, task, round_number, round_number)),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
             came_unix_s={(each.kind, each.node): each.created_unix_s for each in events},
             comparison=state.aggregate_digest
@@ -64,11 +64,13 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
     with visit.reading() as whole:
         unit = whole.unit
         state = round_of_unit(unit, task, round_number)
-        fault = next((each for each in round_view(unit, state, {}, 0).faults if each.node == node), None)
+        fault = next(
+            (each for each in build_round_response(unit, state, {}, 0).faults if each.node == node), None
+        )
         if fault is None:
             raise NotFound("this network has no fault in that round")
-        missed = absences(state, notes_of_rounds(unit, task, round_number, round_number))
-        remarks = remarks_of(unit, visit.session, [(task, round_number)])
+        missed = build_absences(state, load_absence_notes(unit, task, round_number, round_number))
+        comments = load_comments(unit, visit.session, [(task, round_number)])
         faults = whole.chain.results("fault", (), _MAX_FAULTS, None, node)
         return visit.page(
             "tasks/fault",
@@ -76,7 +78,7 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
             task=whole.task(task),
             fault=fault,
             absences=[each for each in missed if each.node == node],
-            remarks={each.kind: each for each in remarks if each.node == node},
+            comments={each.kind: each for each in comments if each.node == node},
             earlier=sum((each.task, each.round) < (task, round_number) for each in faults),
         )
 
@@ -92,25 +94,27 @@ def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: 
 @form_at(router, "/faults/{node}/ruling", "uphold_fault")
 def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
     """The admin says why the fault stands."""
-    return _remark(visit, "upheld", (task, round_number, node))
+    return _comment(visit, "upheld", (task, round_number, node))
 
 
 @form_at(router, "/faults/{node}/explanation", "explain_fault")
 def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
     """The network says what kept it."""
-    return _remark(visit, "explained", (task, round_number, node))
+    return _comment(visit, "explained", (task, round_number, node))
 
 
 def _draft_action(visit: Visit, question: str, call: VoidRound | Waive, **values: object) -> Response:
     def draft() -> str:
-        return action_page(visit.services[GovernanceActionService].draft_alone(call).action)
+        return action_page(visit.services[GovernanceActionService].draft_action(call).action)
 
     return visit.ask(question, _page_above(visit), draft, **values)
 
 
-def _remark(visit: Visit, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]) -> Response:
+def _comment(visit: Visit, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]) -> Response:
     def keep() -> str:
-        visit.services[RemarkService].on_fault(visit.session, kind, subject, visit.fields(RemarkText))
+        visit.services[CommentService].comment_on_fault(
+            visit.session, kind, subject, visit.fields(CommentRequest)
+        )
         return _page_above(visit)
 
     return visit.ask(kind, _page_above(visit), keep, name=_name(visit, subject[2]))

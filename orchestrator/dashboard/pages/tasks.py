@@ -21,17 +21,17 @@ from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.governance.members.status import privacy_spent
-from orchestrator.governance.members.withdrawals import withdrawals_touching
+from orchestrator.governance.members.status import load_privacy_spent
+from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import processing_record
-from orchestrator.reports.compliance.routes import download
+from orchestrator.reports.compliance.processing_record import build_processing_record
+from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.rounds.absences.responses import absences, notes_of_rounds
-from orchestrator.rounds.comments.service import RemarkService, RemarkText, remarks_of
-from orchestrator.rounds.responses import round_view
+from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
+from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.responses import build_round_response
 from orchestrator.web.paths import TaskInPath
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
@@ -64,17 +64,20 @@ def show_task(task: TaskInPath, visit: Visitor, before: Before = NEWEST) -> Resp
         last = min(found.rounds_requested, before - 1)
         after = max(0, last - _ROWS)
         states = whole.chain.rounds_after(task, after, last - after)[::-1]
-        notes = notes_of_rounds(unit, task, after + 1, last)
+        notes = load_absence_notes(unit, task, after + 1, last)
         return visit.page(
             "tasks/task",
             whole=whole,
             task=found,
             **about(visit, found),
-            rounds=[(round_view(unit, each, {}, whole.now_unix_s), absences(each, notes)) for each in states],
+            rounds=[
+                (build_round_response(unit, each, {}, whole.now_unix_s), build_absences(each, notes))
+                for each in states
+            ],
             older=after + 1 if after else None,
             curve=curve(whole, found),
             approvals=whole.chain.approvals(task),
-            refusals={each.node: each for each in remarks_of(unit, visit.session, [(task, 0)])},
+            refusals={each.node: each for each in load_comments(unit, visit.session, [(task, 0)])},
         )
 
 
@@ -103,11 +106,11 @@ def decide(task: TaskInPath, visit: Visitor) -> Response:
     assert node is not None, "only operators may"
 
     def decline() -> str:
-        visit.services[RemarkService].decline(visit.session, task, node, visit.fields(RemarkText))
+        visit.services[CommentService].decline(visit.session, task, node, visit.fields(CommentRequest))
         return f"/tasks/{task}/approval"
 
     with visit.reading() as whole:
-        found, refusals = whole.task(task), remarks_of(whole.unit, visit.session, [(task, 0)])
+        found, refusals = whole.task(task), load_comments(whole.unit, visit.session, [(task, 0)])
     refusal = next(iter(refusals), None)
     return visit.take("tasks/approval", decline, task=found, refusal=refusal, **about(visit, found))
 
@@ -121,9 +124,9 @@ def show_record(task: TaskInPath, visit: Visitor) -> Response:
             "tasks/record",
             whole=whole,
             task=whole.task(task),
-            record=processing_record(whole.unit, store, options, task),
-            privacy=privacy_spent(whole.unit, task),
-            withdrawals=withdrawals_touching(whole.unit, task=task),
+            record=build_processing_record(whole.unit, store, options, task),
+            privacy=load_privacy_spent(whole.unit, task),
+            withdrawals=list_related_withdrawals(whole.unit, task=task),
         )
 
 
@@ -131,7 +134,7 @@ def show_record(task: TaskInPath, visit: Visitor) -> Response:
 def export_evidence(task: TaskInPath, visit: Visitor) -> Response:
     """What ``collegium verify --bundle`` checks."""
     pieces = visit.services[EvidenceService].bundle(task)
-    return download(visit.request, visit.session, pieces, f"evidence-task-{task}.zip", MEDIA_TYPE)
+    return stream_download(visit.request, visit.session, pieces, f"evidence-task-{task}.zip", MEDIA_TYPE)
 
 
 def about(visit: Visit, task: TaskResponse) -> dict[str, Any]:
@@ -151,7 +154,7 @@ def curve(whole: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse
 
 def accuracies(whole: Consortium, tasks: Sequence[TaskResponse]) -> dict[int, list[EvaluationResponse]]:
     """By task, the first and the last of its curve."""
-    curves = whole.unit[EvaluationRepository].curves(tasks, only_ends=True)
+    curves = whole.unit[EvaluationRepository].curves(tasks, first_and_last_only=True)
     return {task: list(points.values()) for task, points in curves.items()}
 
 

@@ -8,14 +8,14 @@ from fastapi.responses import Response
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.governance.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
-from orchestrator.governance.members.withdrawals import WithdrawalService, withdrawal_of
+from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal
 
 router = APIRouter(prefix="/withdrawals", route_class=HtmlRoute, include_in_schema=False)
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 
-@form_at(router, "/new", "declare_withdrawal")
+@form_at(router, "/new", "report_withdrawal")
 def declare(visit: Visitor) -> Response:
     """With the figures that `collegium hospital withdraw` has printed."""
     node = visit.session.node
@@ -24,7 +24,7 @@ def declare(visit: Visitor) -> Response:
     def do() -> str:
         said = visit.fields(WithdrawalRequest).model_dump()
         visit.request.state.about["task"] = said["task"]
-        return f"/withdrawals/{visit.services[WithdrawalService].declare(visit.session, node, **said).id}"
+        return f"/withdrawals/{visit.services[WithdrawalService].report(visit.session, node, **said).id}"
 
     with visit.reading() as whole:
         tasks = [each for each in whole.tasks.values() if each.rounds_requested]
@@ -35,7 +35,7 @@ def declare(visit: Visitor) -> Response:
 def show_withdrawal(number: Number, visit: Visitor) -> Response:
     """Which models follow from the records, and what was done."""
     with visit.reading() as whole:
-        found = withdrawal_of(whole.unit, number, visit.session.node)
+        found = load_withdrawal(whole.unit, number, visit.session.node)
         return visit.page("networks/withdrawal", whole=whole, withdrawal=found)
 
 
@@ -48,6 +48,6 @@ def record_remedy(number: Number, visit: Visitor) -> Response:
         return f"/withdrawals/{number}"
 
     with visit.reading() as whole:
-        found = withdrawal_of(whole.unit, number)
+        found = load_withdrawal(whole.unit, number)
         later = [each for each in whole.tasks.values() if each.task > found.task]
     return visit.take("networks/remedy", do, withdrawal=found, tasks=later)

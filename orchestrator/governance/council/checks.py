@@ -69,7 +69,7 @@ def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: 
         )
 
 
-def stands(unit: UnitOfWork, call: GovernanceCall) -> bool:
+def is_in_effect(unit: UnitOfWork, call: GovernanceCall) -> bool:
     """Whether the action admits a node, or creates a task, that the chain has just so."""
     if isinstance(call, Admit) and (node := unit[ProjectionRepository].node(call.node)) is not None:
         return node.admitted and (node.signer, node.group) == (call.signer, call.group)

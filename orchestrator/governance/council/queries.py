@@ -9,7 +9,7 @@ from orchestrator.chain.projection.document_kinds import KINDS
 from orchestrator.chain.projection.state import ExecutedAction
 from orchestrator.chain.projection.tables import DOCUMENTS
 from orchestrator.database import Repository
-from orchestrator.governance.council.rules import INTENT_PREFIX, GovernanceActionRecord, topic_of
+from orchestrator.governance.council.rules import INTENT_PREFIX, GovernanceActionRecord, derive_topic
 from orchestrator.governance.council.tables import GovernanceActionRow
 
 
@@ -20,8 +20,8 @@ class GovernanceActionRepository(Repository):
         """The order with that digest."""
         return next(iter(self._newest(GovernanceActionRow.digest == digest)), None)
 
-    def last_about(self, topic: str) -> GovernanceActionRecord | None:
-        """The newest order with that ``topic_of`` its action."""
+    def latest_by_topic(self, topic: str) -> GovernanceActionRecord | None:
+        """The newest order with that ``derive_topic`` its action."""
         return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
     def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:
@@ -47,7 +47,7 @@ class GovernanceActionRepository(Repository):
         done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedAction], key=GovernanceActionRow.digest)
         return self._newest(GovernanceActionRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
 
-    def names_digest(self, digest: str) -> bool:
+    def references_digest(self, digest: str) -> bool:
         """Whether any order names the digest."""
         return bool(
             self._newest(cast(GovernanceActionRow.file, String).contains(digest, autoescape=True), limit=1)
@@ -61,7 +61,7 @@ class GovernanceActionRepository(Repository):
             row = GovernanceActionRow(
                 digest=digest, expiry_unix_s=action.expiry_unix_s, created_unix_s=now_unix_s
             )
-            row.topic = topic_of(action.call)
+            row.topic = derive_topic(action.call)
             self._session.add(row)
         row.file, row.signatures = file.model_dump(mode="json"), len(file.signatures)
         self._session.flush()

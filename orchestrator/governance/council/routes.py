@@ -57,7 +57,9 @@ def list_actions(
     """Orders, newest first."""
     listing = Listing(f"{status or 'all'} orders", (int,))
     with services.records.read() as unit:
-        return listing.answer(load_actions(unit, services.clock, paging.after(listing), paging.limit, status))
+        return listing.response(
+            load_actions(unit, services.clock, paging.after(listing), paging.limit, status)
+        )
 
 
 @router.post("/governance-actions", operation_id="submit_action", status_code=HTTPStatus.ACCEPTED)
@@ -71,7 +73,7 @@ def submit_action(
 @router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
 def draft_action(request: DraftRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
     """Draft any order, such as one that waives a fine. The same request again changes nothing."""
-    return services[GovernanceActionService].draft_alone(request.call)
+    return services[GovernanceActionService].draft_action(request.call)
 
 
 @router.get("/governance-actions/{digest}", operation_id="get_action")

@@ -25,14 +25,14 @@ class GovernanceActionRecord:
     created_unix_s: int
 
 
-def topic_of(call: GovernanceCall) -> str:
+def derive_topic(call: GovernanceCall) -> str:
     """What no two drafts are about at a time: a node to admit, the spec of a task, else the very call."""
     if isinstance(call, CreateTask):
         return call.terms.spec_digest
     return call.node if isinstance(call, Admit) else call.calldata.hex()
 
 
-def counted(file: GovernanceActionFile, council: CouncilState) -> dict[str, str]:
+def filter_member_signatures(file: GovernanceActionFile, council: CouncilState) -> dict[str, str]:
     """The signatures of those who are members now."""
     return {member: signature for member, signature in file.signatures.items() if member in council.members}
 
@@ -42,7 +42,7 @@ def with_quorum(file: GovernanceActionFile, council: CouncilState) -> Governance
 
     One bad signature fails the call, and a wallet may take its word back: keys first, then the newest.
     """
-    signatures = counted(file, council)
+    signatures = filter_member_signatures(file, council)
     if not 0 < council.threshold <= len(signatures):
         return None
     best = sorted(signatures, key=file.is_signed_by_key)[-council.threshold :]
@@ -51,12 +51,12 @@ def with_quorum(file: GovernanceActionFile, council: CouncilState) -> Governance
     )
 
 
-def status_of(
+def derive_status(
     file: GovernanceActionFile, council: CouncilState, intent: Intent | None, now_unix_s: int
 ) -> GovernanceActionStatus:
     """Where an order stands that is not executed."""
     if file.action.expiry_unix_s < now_unix_s:
         return "expired"
-    if not 0 < council.threshold <= len(counted(file, council)):
+    if not 0 < council.threshold <= len(filter_member_signatures(file, council)):
         return "waiting"
     return "refused" if intent is not None and intent.may_be_asked_again else "sending"

@@ -37,23 +37,23 @@ from orchestrator.common.versions import check_version, version_of_task
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.council.checks import check_call, stands
+from orchestrator.governance.council.checks import check_call, is_in_effect
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import (
     INTENT_PREFIX,
     GovernanceActionRecord,
-    counted,
-    status_of,
-    topic_of,
+    derive_status,
+    derive_topic,
+    filter_member_signatures,
     with_quorum,
 )
 from orchestrator.governance.council.tables import GovernanceActionRow
-from orchestrator.tasks.responses import task_view
+from orchestrator.tasks.responses import build_task_response
 
 MAX_ACTIONS = 1_000
 """That have not expired; beyond half of them only an admin adds any."""
-DRAFT_LASTS_S = 7 * DAY_S
-_PASSING_REFUSALS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures")
+DRAFT_TTL_S = 7 * DAY_S
+_TRANSIENT_ERRORS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures")
 """What a reorganisation, or another council, may mend. A refused pause must not strike days later."""
 
 
@@ -70,12 +70,12 @@ class GovernanceActionService:
     def council(self) -> CouncilResponse:
         """The council as the chain has it. Raises Unavailable."""
         with self.records.read() as unit:
-            return CouncilResponse.of(_council(unit))
+            return CouncilResponse.from_source(_council(unit))
 
     def get(self, digest: str) -> GovernanceActionResponse:
         """One order. Raises NotFound."""
         with self.records.read() as unit:
-            return self._answer(unit, digest)
+            return self._response(unit, digest)
 
     def admit(self, call: Admit, name: str) -> GovernanceActionResponse:
         """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
@@ -95,10 +95,10 @@ class GovernanceActionService:
     ) -> GovernanceActionResponse:
         """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
         with self.records.write() as unit:
-            check_version(version_of_task(task_view(unit, task_of_unit(unit, call.task))), expected)
+            check_version(version_of_task(build_task_response(unit, task_of_unit(unit, call.task))), expected)
             return self.draft(unit, call)
 
-    def draft_alone(self, call: GovernanceCall) -> GovernanceActionResponse:
+    def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
         """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
         if isinstance(call, CreateTask):
             check_stored_task(self.artifacts, call.terms)
@@ -111,20 +111,20 @@ class GovernanceActionService:
         Raises:
             Conflict: another order about the same node or spec is under way.
         """
-        last = self._last_about(unit, topic_of(call))
+        last = self._latest_by_topic(unit, derive_topic(call))
         is_open = last is not None and last.status in ("waiting", "sending")
         if last is not None and last.file.action.call == call:
-            if is_open or (last.status == "executed" and stands(unit, call)):
+            if is_open or (last.status == "executed" and is_in_effect(unit, call)):
                 return last
         elif last is not None and is_open:
             raise Conflict(f"order {last.action} says otherwise of the same; discard it first")
-        expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_LASTS_S
+        expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_TTL_S
         action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
-        return self._answer(unit, self._add(unit, action, MAX_ACTIONS).digest)
+        return self._response(unit, self._add(unit, action, MAX_ACTIONS).digest)
 
     def dismiss(self, unit: UnitOfWork, node: str) -> str | None:
         """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
-        known, last = unit[ProjectionRepository].node(node), self._last_about(unit, node)
+        known, last = unit[ProjectionRepository].node(node), self._latest_by_topic(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
             raise Conflict(f"order {last.action} would admit the node; discard it first")
         return self.draft(unit, Dismiss(node=node)).action if known and known.admitted else None
@@ -138,7 +138,7 @@ class GovernanceActionService:
     def free_name(self, unit: UnitOfWork, name: str) -> None:
         """Take a name from a node whose admission came to nothing. Raises Conflict: it is in use."""
         for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
-            last = self._last_about(unit, holder)
+            last = self._latest_by_topic(unit, holder)
             if unit[ProjectionRepository].node(holder) is not None or (
                 last is not None and last.status != "expired"
             ):
@@ -168,22 +168,22 @@ class GovernanceActionService:
         new = self._new_signatures(file, is_admin)
         with self.records.write() as unit:
             file.action.require_current(chain_time_unix_s(unit, self.clock))
-            most = MAX_ACTIONS if is_admin else MAX_ACTIONS // 2
-            record = unit[GovernanceActionRepository].get(digest) or self._add(unit, file.action, most)
+            limit = MAX_ACTIONS if is_admin else MAX_ACTIONS // 2
+            record = unit[GovernanceActionRepository].get(digest) or self._add(unit, file.action, limit)
             if new:
                 merged = GovernanceActionFile(
-                    action=file.action, signatures=counted(record.file, _council(unit)) | new
+                    action=file.action, signatures=filter_member_signatures(record.file, _council(unit)) | new
                 )
                 record = unit[GovernanceActionRepository].save(merged, now_unix_s)
                 unit[StreamRepository].append(_announcement("action.signed", record), now_unix_s)
-            if call := _call_to_send(unit, record, now_unix_s, is_asked=is_admin or bool(new)):
+            if call := _call_to_send(unit, record, now_unix_s, is_forced=is_admin or bool(new)):
                 enqueue(unit, INTENT_PREFIX + digest, call, now_unix_s)
-            return self._answer(unit, digest)
+            return self._response(unit, digest)
 
     def discard(self, digest: str) -> None:
         """Forget an order; copies of its signatures stay good. Raises NotFound, Conflict."""
         with self.records.write() as unit:
-            if self._answer(unit, digest).status in ("sending", "executed"):
+            if self._response(unit, digest).status in ("sending", "executed"):
                 raise Conflict("the order is on chain, or on its way there")
             unit[GovernanceActionRepository].remove(digest)
 
@@ -192,7 +192,10 @@ class GovernanceActionService:
         file.action.require_for(self.deployment)
         digest = file.action.digest
         with self.records.read() as unit:
-            known, given = unit[GovernanceActionRepository].get(digest), counted(file, _council(unit))
+            known, given = (
+                unit[GovernanceActionRepository].get(digest),
+                filter_member_signatures(file, _council(unit)),
+            )
         kept = {} if known is None else known.file.signatures
         new = {member: signature for member, signature in given.items() if kept.get(member) != signature}
         for member, signature in new.items():
@@ -205,10 +208,10 @@ class GovernanceActionService:
             check_stored_task(self.artifacts, file.action.call.terms)
         return new
 
-    def _add(self, unit: UnitOfWork, action: GovernanceAction, most: int) -> GovernanceActionRecord:
+    def _add(self, unit: UnitOfWork, action: GovernanceAction, limit: int) -> GovernanceActionRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
-        if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= most:
-            raise Conflict(f"the hub keeps {most} orders; discard some, or use `collegium council send`")
+        if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= limit:
+            raise Conflict(f"the hub keeps {limit} orders; discard some, or use `collegium council send`")
         if isinstance(action.call, CreateTask):
             min_s = self.deployment.min_phase_s
             action.call.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
@@ -220,14 +223,14 @@ class GovernanceActionService:
         unit[StreamRepository].append(_announcement("action.drafted", record), record.created_unix_s)
         return record
 
-    def _last_about(self, unit: UnitOfWork, topic: str) -> GovernanceActionResponse | None:
-        record = unit[GovernanceActionRepository].last_about(topic)
-        return None if record is None else _answers(unit, [record], self.clock)[0]
+    def _latest_by_topic(self, unit: UnitOfWork, topic: str) -> GovernanceActionResponse | None:
+        record = unit[GovernanceActionRepository].latest_by_topic(topic)
+        return None if record is None else _responses(unit, [record], self.clock)[0]
 
-    def _answer(self, unit: UnitOfWork, digest: str) -> GovernanceActionResponse:
+    def _response(self, unit: UnitOfWork, digest: str) -> GovernanceActionResponse:
         if (record := unit[GovernanceActionRepository].get(digest)) is None:
             raise NotFound(f"the hub has no order {digest}")
-        return _answers(unit, [record], self.clock)[0]
+        return _responses(unit, [record], self.clock)[0]
 
 
 def load_actions(
@@ -242,8 +245,8 @@ def load_actions(
             before, MAX_ACTIONS, valid_unix_s=chain_time_unix_s(unit, clock)
         )
     numbers = {record.digest: record.id for record in found}
-    answers = [answer for answer in _answers(unit, found, clock) if status in (None, answer.status)]
-    return Page.of(answers, limit, lambda answer: (numbers[answer.action],))
+    answers = [response for response in _responses(unit, found, clock) if status in (None, response.status)]
+    return Page.of(answers, limit, lambda response: (numbers[response.action],))
 
 
 def release_actions(records: Database, clock: Clock) -> None:
@@ -262,7 +265,7 @@ def release_actions(records: Database, clock: Clock) -> None:
 
 
 def _call_to_send(
-    unit: UnitOfWork, record: GovernanceActionRecord, now_unix_s: int, *, is_asked: bool = False
+    unit: UnitOfWork, record: GovernanceActionRecord, now_unix_s: int, *, is_forced: bool = False
 ) -> ExecuteAction | None:
     file = with_quorum(record.file, unit[ProjectionRepository].council() or CouncilState())
     if file is None or unit[ProjectionRepository].executed_actions([record.digest]):
@@ -272,11 +275,11 @@ def _call_to_send(
         return call
     if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MAX_REVERTS):
         return None
-    may_pass = intent.error in _PASSING_REFUSALS or (intent.error == "WrongSignature" and call != intent.call)
-    return call if is_asked or (may_pass and may_ask_again(intent, now_unix_s)) else None
+    may_pass = intent.error in _TRANSIENT_ERRORS or (intent.error == "WrongSignature" and call != intent.call)
+    return call if is_forced or (may_pass and may_ask_again(intent, now_unix_s)) else None
 
 
-def _answers(
+def _responses(
     unit: UnitOfWork, records: Sequence[GovernanceActionRecord], clock: Clock
 ) -> list[GovernanceActionResponse]:
     council, now_unix_s = (
@@ -286,26 +289,26 @@ def _answers(
     executed = unit[ProjectionRepository].executed_actions([record.digest for record in records])
     intents = unit[OutboxRepository].by_keys([INTENT_PREFIX + record.digest for record in records])
 
-    def answer(record: GovernanceActionRecord) -> GovernanceActionResponse:
+    def response(record: GovernanceActionRecord) -> GovernanceActionResponse:
         call, done = record.file.action.call, executed.get(record.digest)
         intent = intents.get(INTENT_PREFIX + record.digest)
         task = getattr(call, "task", None)
         if done and isinstance(call, CreateTask):
             of_spec = unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest)
             task = next((each.task for each in of_spec if each.terms == call.terms), None)
-        return GovernanceActionResponse.of(
+        return GovernanceActionResponse.from_source(
             record,
             action=record.digest,
             kind=call.kind,
-            status="executed" if done else status_of(record.file, council, intent, now_unix_s),
-            signed=done.signers if done else tuple(counted(record.file, council)),
+            status="executed" if done else derive_status(record.file, council, intent, now_unix_s),
+            signed=done.signers if done else tuple(filter_member_signatures(record.file, council)),
             threshold=council.threshold,
             task=task,
             intent=None if intent is None else intent.id,
             error=None if done or intent is None else intent.error,
         )
 
-    return [answer(record) for record in records]
+    return [response(record) for record in records]
 
 
 def _council(unit: UnitOfWork) -> CouncilState:

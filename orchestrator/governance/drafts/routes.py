@@ -7,7 +7,7 @@ from fastapi import APIRouter, Path
 
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
-from contracts.api.drafts import DraftPreview, OfferResponse, TaskDraft
+from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
 from contracts.digests import Digest
 from orchestrator.common.pages import Page
 from orchestrator.governance.drafts.service import DraftService
@@ -19,30 +19,34 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
 
-OfferInPath = Annotated[Digest, Path(description="the digest of the template's spec")]
-_OFFERS = Listing("offers", (str,))
+TaskTemplateInPath = Annotated[Digest, Path(description="the digest of the template's spec")]
+_TASK_TEMPLATES = Listing("task_templates", (str,))
 
 
-@router.get("/offers")
-def list_offers(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[OfferResponse]:
+@router.get("/task_templates")
+def list_task_templates(
+    services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[TaskTemplateResponse]:
     """The base models that a draft can choose from, by digest."""
     with services.records.read() as unit:
-        offers = unit[SpecRepository].offers()
-    return _OFFERS.answer(
-        Page.within(offers, paging.after(_OFFERS), paging.limit, lambda each: (each.offer,))
+        task_templates = unit[SpecRepository].task_templates()
+    return _TASK_TEMPLATES.response(
+        Page.within(
+            task_templates, paging.after(_TASK_TEMPLATES), paging.limit, lambda each: (each.task_template,)
+        )
     )
 
 
-@router.put("/offers/{digest}")
-def put_offer(digest: OfferInPath, services: ServicesOfApp, _: Caller) -> OfferResponse:
-    """Offer a stored spec and its first adapter as a template. Both are kept while the offer stands."""
-    return services[DraftService].offer(digest)
+@router.put("/task_templates/{digest}")
+def put_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> TaskTemplateResponse:
+    """Offer a stored spec and its first adapter as a template. Both are kept while the task_template stands."""
+    return services[DraftService].add_template(digest)
 
 
-@router.delete("/offers/{digest}", status_code=HTTPStatus.NO_CONTENT)
-def withdraw_offer(digest: OfferInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Take an offer off the list."""
-    services[DraftService].withdraw(digest)
+@router.delete("/task_templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
+def delete_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Take an task_template off the list."""
+    services[DraftService].delete_template(digest)
 
 
 @router.post("/drafts/preview")
@@ -60,4 +64,4 @@ def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> Governan
 @router.get("/tasks/{task}/draft")
 def get_task_draft(task: TaskInPath, services: ServicesOfApp, _: Caller) -> TaskDraft:
     """A draft that trains a task again. To go on from one of its models, add ``start_from``."""
-    return services[DraftService].of_task(task)
+    return services[DraftService].draft_from_task(task)

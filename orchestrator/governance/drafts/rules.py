@@ -15,7 +15,7 @@ from pydantic_core import ErrorDetails
 
 from contracts.aggregation.factors import require_foldable
 from contracts.aggregation.spec import NoOuterOptimiser
-from contracts.api.drafts import DraftFault, FaultCode, OfferResponse, PlainRule, TaskDraft
+from contracts.api.drafts import DraftProblem, DraftProblemCode, SimpleRule, TaskDraft, TaskTemplateResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS
@@ -25,13 +25,13 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
 
 _FIELDS = tuple(TaskDraft.model_fields)
-_OF_DATA = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
-_OF_TRAINING = {"steps", "batch_size", "learning_rate"}
-_OF_TERMS = DEFAULT_TERMS.keys() - {"gate"}
+_DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
+_TRAINING_FIELDS = {"steps", "batch_size", "learning_rate"}
+_TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """The draft's field for a place in spec or terms that has another name."""
-_CODES: dict[str, FaultCode] = {"missing": "missing", "extra_forbidden": "unused"}
-_BOUNDS: dict[str, FaultCode] = {
+_CODES: dict[str, DraftProblemCode] = {"missing": "missing", "extra_forbidden": "unused"}
+_LIMIT_CODES: dict[str, DraftProblemCode] = {
     "ge": "too_small",
     "gt": "too_small",
     "min_length": "too_small",
@@ -43,18 +43,18 @@ _NAME_STEM_CHARACTERS = 56
 """Leaves room for a number within the 64 of a name."""
 
 
-class InvalidDraft(ProtocolError):
+class InvalidDraftError(ProtocolError):
     """A draft gives no task; the message begins with the field's name."""
 
     code = "invalid_draft"
 
-    def __init__(self, field: str, code: FaultCode, detail: str, limit: float | None = None) -> None:
-        self.fault = DraftFault(field=shown(field), code=code, limit=limit, detail=shown(detail))
+    def __init__(self, field: str, code: DraftProblemCode, detail: str, limit: float | None = None) -> None:
+        self.fault = DraftProblem(field=shown(field), code=code, limit=limit, detail=shown(detail))
         super().__init__(f"{self.fault.field}: {self.fault.detail}")
 
 
-def draft_in_form(fields: Mapping[str, object]) -> TaskDraft:
-    """The draft in a form's fields: numbers may be texts, and an empty text is none. Raises InvalidDraft."""
+def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
+    """The draft in a form's fields: numbers may be texts, and an empty text is none. Raises InvalidDraftError."""
     try:
         given = {name: value for name, value in fields.items() if value != ""}
         return TaskDraft.model_validate(given, strict=False)
@@ -62,11 +62,11 @@ def draft_in_form(fields: Mapping[str, object]) -> TaskDraft:
         raise _first(_invalid(str(each["loc"][0]), each) for each in error.errors()) from error
 
 
-def offer_of(template: TaskSpec) -> OfferResponse:
+def describe_template(template: TaskSpec) -> TaskTemplateResponse:
     """What a list says of a template."""
-    return OfferResponse.of(
+    return TaskTemplateResponse.from_source(
         template.training,
-        offer=template.digest,
+        task_template=template.digest,
         base_model=str(template.base_model.source),
         base_model_digest=template.base_model.digest,
         precision=template.base_model.precision,
@@ -80,20 +80,20 @@ def offer_of(template: TaskSpec) -> OfferResponse:
     )
 
 
-def have_one_layout(one: TaskSpec, other: TaskSpec) -> bool:
+def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
     """Whether an adapter of the one task means the same in the other."""
     parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
     return one.model_dump(include=parts) == other.model_dump(include=parts)
 
 
-def spec_of(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str) -> TaskSpec:
-    """The template with what the draft says. Raises InvalidDraft."""
+def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str) -> TaskSpec:
+    """The template with what the draft says. Raises InvalidDraftError."""
     document = json.loads(template.canonical_bytes())
     document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
     of_model = template.data.model_dump(include={"template", "max_tokens", "min_stratum_records"})
-    document["data"] = of_model | _given(draft, _OF_DATA)
-    document["training"] |= _given(draft, _OF_TRAINING)
+    document["data"] = of_model | _given(draft, _DATA_FIELDS)
+    document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:
         # What is out of bounds is a fault of the terms, and is named there.
         document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
@@ -101,61 +101,63 @@ def spec_of(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str) -
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if draft.rule not in (None, template.aggregation.rule):
         document["aggregation"] = _aggregation(draft.rule, template)
-    faults = list(_refused_by_hospitals(draft, template))
+    faults = list(_find_data_problems(draft, template))
     try:
         spec = TaskSpec.model_validate_json(json.dumps(document))
     except ValidationError as error:
-        raise _first([*faults, *_faults_in(error)]) from error
+        raise _first([*faults, *_translate_errors(error)]) from error
     if len(spec.canonical_bytes()) > MAX_SPEC_BYTES:
         field = "labels" if draft.kind == "choices" else "strata"
-        faults.append(InvalidDraft(field, "too_large", f"a task spec has at most {MAX_SPEC_BYTES} bytes"))
+        faults.append(
+            InvalidDraftError(field, "too_large", f"a task spec has at most {MAX_SPEC_BYTES} bytes")
+        )
     if faults:
         raise _first(faults)
     return spec
 
 
-def terms_of(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int) -> Terms:
-    """The draft's terms, if the chain would take them and the spec's rule can work. Raises InvalidDraft."""
-    faults = list(_refused_by_chain(draft, spec, deployment, now_unix_s))
+def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int) -> Terms:
+    """The draft's terms, if the chain would take them and the spec's rule can work. Raises InvalidDraftError."""
+    faults = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
     others = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest, "gate": gate}
     try:
-        terms = Terms.model_validate(_given(draft, _OF_TERMS) | others)
+        terms = Terms.model_validate(_given(draft, _TERMS_FIELDS) | others)
     except ValidationError as error:
-        raise _first([*_faults_in(error), *faults]) from error
+        raise _first([*_translate_errors(error), *faults]) from error
     if faults:
         raise _first(faults)
     return terms
 
 
-def asked_of(draft: TaskDraft, groups: Mapping[str, int]) -> tuple[str, ...]:
-    """The asked nodes as ``groups``, the group of each admitted node, writes them. Raises InvalidDraft."""
+def resolve_requested_nodes(draft: TaskDraft, groups: Mapping[str, int]) -> tuple[str, ...]:
+    """The requested_nodes nodes as ``groups``, the group of each admitted node, writes them. Raises InvalidDraftError."""
     admitted = {node.lower(): node for node in groups}
-    if strangers := [node for node in draft.asked if node.lower() not in admitted]:
-        raise InvalidDraft("asked", "unknown", f"node {strangers[0]} is not admitted")
-    asked = tuple(sorted({admitted[node.lower()] for node in draft.asked}))
-    if (seats := len({groups[node] for node in asked or groups})) < draft.min_seats:
-        detail = f"a round needs {draft.min_seats} groups, and {seats} are asked"
-        raise InvalidDraft("asked", "too_few_groups", detail, draft.min_seats)
-    return asked
+    if unknown := [node for node in draft.requested_nodes if node.lower() not in admitted]:
+        raise InvalidDraftError("requested_nodes", "unknown", f"node {unknown[0]} is not admitted")
+    requested_nodes = tuple(sorted({admitted[node.lower()] for node in draft.requested_nodes}))
+    if (seats := len({groups[node] for node in requested_nodes or groups})) < draft.min_seats:
+        detail = f"a round needs {draft.min_seats} groups, and {seats} are requested_nodes"
+        raise InvalidDraftError("requested_nodes", "too_few_groups", detail, draft.min_seats)
+    return requested_nodes
 
 
-def draft_of(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDraft:
+def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDraft:
     """A draft that trains a task again, at once, and under a name that is not ``taken``."""
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
     rule = spec.aggregation.rule
     return TaskDraft.model_validate(
-        spec.data.model_dump(include=_OF_DATA)
-        | spec.training.model_dump(include=_OF_TRAINING)
-        | terms.model_dump(include=_OF_TERMS - {"not_before_unix_s"})
+        spec.data.model_dump(include=_DATA_FIELDS)
+        | spec.training.model_dump(include=_TRAINING_FIELDS)
+        | terms.model_dump(include=_TERMS_FIELDS - {"not_before_unix_s"})
         | {f"example_{name}": text for name, text in spec.example or ()}
         | {
             "name": next(name for name in names if name not in taken),
             "purpose": spec.purpose,
-            "offer": spec.digest,
-            "rule": rule if rule in get_args(PlainRule) else None,
+            "task_template": spec.digest,
+            "rule": rule if rule in get_args(SimpleRule) else None,
             "with_money": terms.has_money,
         }
     )
@@ -165,13 +167,13 @@ def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:
     return draft.model_dump(include=fields, exclude_none=True)
 
 
-def _aggregation(rule: PlainRule | None, template: TaskSpec) -> dict[str, object]:
-    if rule == "mean" and _has_updates(template):
+def _aggregation(rule: SimpleRule | None, template: TaskSpec) -> dict[str, object]:
+    if rule == "mean" and _can_average_updates(template):
         return {"rule": rule, "space": "updates"}
     return {"rule": rule, "trim": 1} if rule == "trimmed_mean" else {"rule": rule}
 
 
-def _has_updates(template: TaskSpec) -> bool:
+def _can_average_updates(template: TaskSpec) -> bool:
     """Whether the mean can be one of updates, which is the better one (ADR 0043)."""
     try:
         require_foldable({tensor.name: tensor.shape for tensor in template.manifest.tensors})
@@ -181,57 +183,63 @@ def _has_updates(template: TaskSpec) -> bool:
     return is_product and isinstance(template.outer_optimiser, NoOuterOptimiser)
 
 
-def _refused_by_hospitals(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraft]:
+def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
     """What a tokenizer would find, as far as it is known without one."""
     answers = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
-    plain = [" ".join(unicodedata.normalize("NFKC", answer).split()) for answer in answers]
+    plain = [" ".join(unicodedata.normalize("NFKC", response).split()) for response in answers]
     if "" in plain:
-        yield InvalidDraft("labels", "invalid", "one is empty")
+        yield InvalidDraftError("labels", "invalid", "one is empty")
     if len(set(plain)) < len(plain):
-        yield InvalidDraft("labels", "alike", "two are the same, or differ only in what nobody sees")
-    most = template.data.max_tokens
-    max_tokens = most if draft.max_tokens is None else draft.max_tokens
-    if max_tokens > most:
-        yield InvalidDraft("max_tokens", "too_large", f"this offer was made for at most {most}", most)
+        yield InvalidDraftError("labels", "alike", "two are the same, or differ only in what nobody sees")
+    limit = template.data.max_tokens
+    max_tokens = limit if draft.max_tokens is None else draft.max_tokens
+    if max_tokens > limit:
+        yield InvalidDraftError(
+            "max_tokens", "too_large", f"this task_template was made for at most {limit}", limit
+        )
     # A word is a token or more, and so are a record's text and its answer.
-    least = len(f"{draft.system or ''} {draft.prompt or '{text}'}".split()) + 1
-    if max_tokens < least:
-        yield InvalidDraft("max_tokens", "too_small", f"no record fits into fewer than {least}", least)
+    minimum = len(f"{draft.system or ''} {draft.prompt or '{text}'}".split()) + 1
+    if max_tokens < minimum:
+        yield InvalidDraftError(
+            "max_tokens", "too_small", f"no record fits into fewer than {minimum}", minimum
+        )
 
 
-def _refused_by_chain(
+def _find_terms_problems(
     draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int
-) -> Iterator[InvalidDraft]:
-    least, min_s = spec.aggregation.min_contributions, deployment.min_phase_s
+) -> Iterator[InvalidDraftError]:
+    minimum, min_s = spec.aggregation.min_contributions, deployment.min_phase_s
     for field in ("proposers", "min_seats"):
-        if getattr(draft, field) < least:
-            yield InvalidDraft(field, "too_small", f"the rule {spec.aggregation.rule} needs {least}", least)
+        if getattr(draft, field) < minimum:
+            yield InvalidDraftError(
+                field, "too_small", f"the rule {spec.aggregation.rule} needs {minimum}", minimum
+            )
     for field in TIMED_TERMS:
         if getattr(draft, field) < min_s:
-            yield InvalidDraft(field, "too_small", f"these contracts ask for {min_s} seconds", min_s)
+            yield InvalidDraftError(field, "too_small", f"these contracts ask for {min_s} seconds", min_s)
     if draft.not_before_unix_s > (latest := now_unix_s + LATEST_START_S):
-        yield InvalidDraft("not_before_unix_s", "too_large", "it is too far from now", latest)
+        yield InvalidDraftError("not_before_unix_s", "too_large", "it is too far from now", latest)
     if draft.with_money and deployment.treasury is None:
-        yield InvalidDraft("with_money", "no_treasury", "this consortium has no treasury")
+        yield InvalidDraftError("with_money", "no_treasury", "this consortium has no treasury")
 
 
-def _faults_in(error: ValidationError) -> Iterator[InvalidDraft]:
+def _translate_errors(error: ValidationError) -> Iterator[InvalidDraftError]:
     """The faults of a spec or of terms, by the draft's fields; what is none of them is the template's."""
     for each in error.errors():
         places = (_FIELD_AT.get(str(place), place) for place in each["loc"])
-        otherwise = "example_completion" if each["loc"] == ("example",) else "offer"
+        otherwise = "example_completion" if each["loc"] == ("example",) else "task_template"
         yield _invalid(next((str(place) for place in places if place in _FIELDS), otherwise), each)
 
 
-def _invalid(field: str, error: ErrorDetails) -> InvalidDraft:
+def _invalid(field: str, error: ErrorDetails) -> InvalidDraftError:
     detail = error["msg"].removeprefix("Value error, ")
     for name, limit in error.get("ctx", {}).items():
-        if name in _BOUNDS:
-            return InvalidDraft(field, _BOUNDS[name], detail, limit)
-    return InvalidDraft(field, _CODES.get(error["type"], "invalid"), detail)
+        if name in _LIMIT_CODES:
+            return InvalidDraftError(field, _LIMIT_CODES[name], detail, limit)
+    return InvalidDraftError(field, _CODES.get(error["type"], "invalid"), detail)
 
 
-def _first(faults: Iterable[InvalidDraft]) -> InvalidDraft:
+def _first(faults: Iterable[InvalidDraftError]) -> InvalidDraftError:
     """So that a fault of a later step hides none of the step at hand."""
     return min(
         faults, key=lambda each: _FIELDS.index(each.fault.field) if each.fault.field in _FIELDS else -1

@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from contracts.api.council import GovernanceActionResponse
-from contracts.api.drafts import DraftPreview, ExamplePart, OfferResponse, TaskDraft
+from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
 from contracts.digests import digest_of_pieces
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
@@ -23,152 +23,161 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.rules import (
-    InvalidDraft,
-    asked_of,
-    draft_of,
-    have_one_layout,
-    offer_of,
-    spec_of,
-    terms_of,
+    InvalidDraftError,
+    build_draft,
+    build_spec,
+    build_terms,
+    describe_template,
+    have_same_layout,
+    resolve_requested_nodes,
 )
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.tasks.tables import SpecNote
+from orchestrator.tasks.tables import SpecMetadata
 
 logger = logging.getLogger(__name__)
 
-MAX_OFFERS = 100
-_SPECS_IN_A_TURN = 5
+MAX_TASK_TEMPLATES = 100
+_SPECS_PER_TICK = 5
 _UNUSABLE = (NotFound, UnprocessableError, TooLarge, ProtocolError)
 """An artifact is not stored, or is not what it is said to be."""
 
 
 @dataclass
-class _Made:
+class _BuildResult:
     """What a draft has given so far; ``source`` is the spec of the task that ``start_from`` is a model of."""
 
     spec: TaskSpec | None = None
     terms: Terms | None = None
     source: TaskSpec | None = None
-    asked: tuple[str, ...] = ()
-    error: InvalidDraft | None = None
+    requested_nodes: tuple[str, ...] = ()
+    error: InvalidDraftError | None = None
 
 
 @dataclass(frozen=True)
 class DraftService:
-    """Makes specs of offers and drafts."""
+    """Makes specs of task_templates and drafts."""
 
     records: Database
     artifacts: ArtifactStore
     actions: GovernanceActionService
 
-    def offer(self, spec_digest: str) -> OfferResponse:
+    def add_template(self, spec_digest: str) -> TaskTemplateResponse:
         """Offer a stored spec as a template. Raises Conflict past the bound, else as ``stored_spec``."""
         spec = stored_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
         with self.records.write() as unit:
-            if sum(each.offer != spec_digest for each in unit[SpecRepository].offers()) >= MAX_OFFERS:
-                raise Conflict(f"the hub keeps {MAX_OFFERS} offers; withdraw one")
-            offer = offer_of(spec)
-            unit[SpecRepository].note(spec_digest, spec.purpose).offer = offer.model_dump()
-        return offer
+            if (
+                sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())
+                >= MAX_TASK_TEMPLATES
+            ):
+                raise Conflict(f"the hub keeps {MAX_TASK_TEMPLATES} task_templates; withdraw one")
+            task_template = describe_template(spec)
+            unit[SpecRepository].upsert(spec_digest, spec.purpose).task_template = task_template.model_dump()
+        return task_template
 
-    def withdraw(self, spec_digest: str) -> None:
-        """Take an offer off the list; tasks that were made of it stay as they are. Raises NotFound."""
+    def delete_template(self, spec_digest: str) -> None:
+        """Take an task_template off the list; tasks that were made of it stay as they are. Raises NotFound."""
         with self.records.write() as unit:
-            if (note := unit.get(SpecNote, spec_digest)) is None or note.offer is None:
-                raise NotFound(f"the hub has no offer {spec_digest}")
-            note.offer = None
+            if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
+                raise NotFound(f"the hub has no task_template {spec_digest}")
+            note.task_template = None
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
         """What ``create`` would make of a draft, or its first fault; nothing is stored."""
-        made = self._make(draft)
-        spec = made.spec
+        built = self._build(draft)
+        spec = built.spec
         parts = example_parts(spec.data, spec.example) if spec and spec.example else []
         return DraftPreview(
-            fault=None if made.error is None else made.error.fault,
+            fault=None if built.error is None else built.error.fault,
             spec=None if spec is None else spec.model_dump(mode="json", by_alias=True, exclude_unset=True),
-            example=tuple(ExamplePart(text=text, is_learnt=is_learnt) for text, is_learnt in parts),
-            terms=made.terms,
+            example=tuple(ExamplePart(text=text, is_target=is_target) for text, is_target in parts),
+            terms=built.terms,
         )
 
     def create(self, draft: TaskDraft) -> GovernanceActionResponse:
-        """Store the spec and draft the order. Raises InvalidDraft, and as ``GovernanceActionService.create_task``."""
-        made = self._make(draft)
-        spec, terms = made.spec, made.terms
-        if made.error is not None:
-            raise made.error
+        """Store the spec and draft the order. Raises InvalidDraftError, and as ``GovernanceActionService.create_task``."""
+        built = self._build(draft)
+        spec, terms = built.spec, built.terms
+        if built.error is not None:
+            raise built.error
         assert spec is not None
         assert terms is not None
-        if made.source and draft.start_from not in (None, spec.initial_adapter_digest):
-            pieces = self._without_momentum(made.source, str(draft.start_from))
-            self.artifacts.put(spec.initial_adapter_digest, pieces, spec.manifest.file_bytes)
+        if built.source and draft.start_from not in (None, spec.initial_adapter_digest):
+            chunks = self._without_momentum(built.source, str(draft.start_from))
+            self.artifacts.put(spec.initial_adapter_digest, chunks, spec.manifest.file_bytes)
         self.artifacts.put(spec.digest, [spec.canonical_bytes()])
         check_stored_task(self.artifacts, terms)
         with self.records.write() as unit:
-            if error := self._taken(unit, spec.name, terms):
+            if error := self._check_name(unit, spec.name, terms):
                 raise error
             unit[NameRepository].set_name(spec.digest, spec.name)
-            note = unit[SpecRepository].note(spec.digest, spec.purpose)
-            note.asked = list(made.asked)
+            note = unit[SpecRepository].upsert(spec.digest, spec.purpose)
+            note.requested_nodes = list(built.requested_nodes)
             if draft.start_from not in (None, spec.initial_adapter_digest):
                 note.source_digest = draft.start_from
             return self.actions.draft(unit, CreateTask(terms=terms))
 
-    def of_task(self, task: int, start_from: str | None = None) -> TaskDraft:
+    def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
         """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
         with self.records.read() as unit:
             terms, names = task_of_unit(unit, task).terms, unit[SpecRepository].names()
-            asked = unit[SpecRepository].headings([terms.spec_digest])[terms.spec_digest].asked
-            nodes = unit[ProjectionRepository].nodes_of(asked)
-        draft = draft_of(stored_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
-        still_in = tuple(node for node in asked if node in nodes and nodes[node].admitted)
-        return draft.model_copy(update={"start_from": start_from, "asked": still_in})
+            requested_nodes = (
+                unit[SpecRepository].summaries([terms.spec_digest])[terms.spec_digest].requested_nodes
+            )
+            nodes = unit[ProjectionRepository].nodes_of(requested_nodes)
+        draft = build_draft(stored_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
+        still_in = tuple(node for node in requested_nodes if node in nodes and nodes[node].admitted)
+        return draft.model_copy(update={"start_from": start_from, "requested_nodes": still_in})
 
-    def _make(self, draft: TaskDraft) -> _Made:
-        made = _Made()
+    def _build(self, draft: TaskDraft) -> _BuildResult:
+        built = _BuildResult()
         with self.records.read() as unit:
             chain = unit[ProjectionRepository]
-            is_offered = any(each.offer == draft.offer for each in unit[SpecRepository].offers())
-            is_offered = is_offered or bool(chain.tasks_of_spec(draft.offer))
+            is_known = any(
+                each.task_template == draft.task_template for each in unit[SpecRepository].task_templates()
+            )
+            is_known = is_known or bool(chain.tasks_of_spec(draft.task_template))
             final = None if draft.start_from is None else chain.final_round_of(draft.start_from)
             source_digest = None if final is None else task_of_unit(unit, final.task).terms.spec_digest
             groups = {node.node: node.group for node in chain.nodes() if node.admitted}
             now_unix_s = chain_time_unix_s(unit, self.actions.clock)
         try:
-            template = self._spec("offer", draft.offer if is_offered else None)
+            template = self._spec("task_template", draft.task_template if is_known else None)
             initial_adapter_digest = template.initial_adapter_digest
             if draft.start_from is None:
-                self._require_stored("offer", initial_adapter_digest, template.manifest.file_bytes)
+                self._require_stored("task_template", initial_adapter_digest, template.manifest.file_bytes)
             else:
-                made.source = self._spec("start_from", source_digest)
-                initial_adapter_digest = self._first_adapter(template, made.source, draft.start_from)
-            made.spec = spec_of(draft, template, initial_adapter_digest)
-            made.terms = terms_of(draft, made.spec, self.actions.deployment, now_unix_s)
-            made.asked = asked_of(draft, groups)
-        except InvalidDraft as error:
-            made.error = error
+                built.source = self._spec("start_from", source_digest)
+                initial_adapter_digest = self._first_adapter(template, built.source, draft.start_from)
+            built.spec = build_spec(draft, template, initial_adapter_digest)
+            built.terms = build_terms(draft, built.spec, self.actions.deployment, now_unix_s)
+            built.requested_nodes = resolve_requested_nodes(draft, groups)
+        except InvalidDraftError as error:
+            built.error = error
         with self.records.read() as unit:
-            made.error = self._taken(unit, draft.name, made.terms) or made.error
-        return made
+            built.error = self._check_name(unit, draft.name, built.terms) or built.error
+        return built
 
     def _spec(self, field: str, digest: str | None) -> TaskSpec:
         if digest is None:
-            raise InvalidDraft(field, "unknown", "the hub knows none with this digest")
+            raise InvalidDraftError(field, "unknown", "the hub knows none with this digest")
         try:
             return stored_spec(self.artifacts, digest)
         except _UNUSABLE as error:
-            raise InvalidDraft(field, "unknown", str(error)) from error
+            raise InvalidDraftError(field, "unknown", str(error)) from error
 
     def _require_stored(self, field: str, digest: str, size_bytes: int) -> None:
         with suppress(NotFound):
             if self.artifacts.size_bytes(digest) == size_bytes:
                 return
-        raise InvalidDraft(field, "unknown", f"the hub has no adapter {digest} of this layout")
+        raise InvalidDraftError(field, "unknown", f"the hub has no adapter {digest} of this layout")
 
     def _first_adapter(self, template: TaskSpec, source: TaskSpec, model: str) -> str:
         """The digest of a model as a task's first adapter, which never has momentum."""
-        if not have_one_layout(template, source):
-            raise InvalidDraft("start_from", "other_layout", "its base model or adapter is not the offer's")
+        if not have_same_layout(template, source):
+            raise InvalidDraftError(
+                "start_from", "other_layout", "its base model or adapter is not the task_template's"
+            )
         self._require_stored("start_from", model, source.parent_manifest.file_bytes)
         if source.parent_manifest == source.manifest:
             return model
@@ -178,23 +187,25 @@ class DraftService:
         with closing(self.artifacts.chunks(model)) as chunks:
             yield from source.manifest.cut_from(source.parent_manifest, chunks)
 
-    def _taken(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraft | None:
+    def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
         """A name belongs to a task on chain, or to an order under way; the same order again is no fault."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].tasks_of_spec(digest):
-                return InvalidDraft("name", "taken", f"task {tasks[0].task} has this name")
-            last = unit[GovernanceActionRepository].last_about(digest)
+                return InvalidDraftError("name", "taken", f"task {tasks[0].task} has this name")
+            last = unit[GovernanceActionRepository].latest_by_topic(digest)
             if last is None or last.file.action.expiry_unix_s < chain_time_unix_s(unit, self.actions.clock):
                 continue
             if terms is None or last.file.action.call != CreateTask(terms=terms):
-                return InvalidDraft("name", "taken", f"order {last.digest} has this name; discard it first")
+                return InvalidDraftError(
+                    "name", "taken", f"order {last.digest} has this name; discard it first"
+                )
         return None
 
 
-def note_new_specs(records: Database, artifacts: ArtifactStore) -> None:
-    """For the worker: note the purpose of tasks that came with a finished spec, and offer what is new."""
+def index_new_specs(records: Database, artifacts: ArtifactStore) -> None:
+    """For the worker: note the purpose of tasks that came with a finished spec, and task_template what is new."""
     with records.read() as unit:
-        unread = unit[SpecRepository].unread(_SPECS_IN_A_TURN)
+        unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
     for digest in unread:
         try:
             spec = stored_spec(artifacts, digest)
@@ -204,11 +215,11 @@ def note_new_specs(records: Database, artifacts: ArtifactStore) -> None:
             logger.warning("a task's spec is read later: %s", error)
             return
         with records.write() as unit:
-            offers = unit[SpecRepository].offers()
-            note = unit[SpecRepository].note(digest, None if spec is None else spec.purpose)
-            if spec is None or len(offers) >= MAX_OFFERS:
+            task_templates = unit[SpecRepository].task_templates()
+            note = unit[SpecRepository].upsert(digest, None if spec is None else spec.purpose)
+            if spec is None or len(task_templates) >= MAX_TASK_TEMPLATES:
                 continue
-            known = {(each.base_model_digest, each.initial_adapter_digest) for each in offers}
+            known = {(each.base_model_digest, each.initial_adapter_digest) for each in task_templates}
             is_trained = unit[ProjectionRepository].final_round_of(spec.initial_adapter_digest) is not None
             if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
-                note.offer = offer_of(spec).model_dump()
+                note.task_template = describe_template(spec).model_dump()

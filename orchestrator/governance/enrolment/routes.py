@@ -6,8 +6,8 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import Field
 
-from contracts.api.base import Integer, ListPage
-from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, InviteResponse
+from contracts.api.base import ListPage, StrictInteger
+from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
@@ -25,15 +25,15 @@ _ENROLMENTS = Listing("enrolments", (int,))
 EnrolmentInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the enrolment's number at this hub")]
 
 _HOUR_S = 3600
-_MAX_LASTS_S = 30 * 24 * _HOUR_S
+_MAX_TTL_S = 30 * 24 * _HOUR_S
 
 
 class InviteRequest(Body):
     """Whom to invite."""
 
     network: NetworkName
-    group: Annotated[Integer, Field(ge=1, lt=1 << 63)]
-    lasts_s: Annotated[Integer, Field(ge=_HOUR_S, le=_MAX_LASTS_S)] = 72 * _HOUR_S
+    group: Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
+    ttl_s: Annotated[StrictInteger, Field(ge=_HOUR_S, le=_MAX_TTL_S)] = 72 * _HOUR_S
 
 
 class EnrolmentRequest(Body):
@@ -70,7 +70,7 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentRespon
 )
 def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteResponse:
     """Make an invite that lets one statement of one network in."""
-    return services[EnrolmentService].invite(caller, request.network, request.group, request.lasts_s)
+    return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
 
 
 @router.get("", operation_id="list_enrolments")
@@ -78,7 +78,7 @@ def list_enrolments(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[EnrolmentResponse]:
     """All enrolments, oldest first."""
-    return _ENROLMENTS.answer(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
+    return _ENROLMENTS.response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")
@@ -90,13 +90,15 @@ def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
 @router.post("/{enrolment}/approval", operation_id="approve_enrolment", status_code=HTTPStatus.ACCEPTED)
 def approve_enrolment(
     enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller, request: ApprovalRequest | None = None
-) -> EnrolmentApproval:
+) -> EnrolmentDecisionResponse:
     """Draft the council's order that admits the network's node."""
     return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
 @router.post("/{enrolment}/end", operation_id="end_enrolment", status_code=HTTPStatus.ACCEPTED)
-def end_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentApproval:
+def end_enrolment(
+    enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
+) -> EnrolmentDecisionResponse:
     """Draft the council's order that dismisses the node; the network may come again with another invite."""
     return services[EnrolmentService].end(enrolment)
 

@@ -7,7 +7,12 @@ from dataclasses import dataclass
 
 from sqlalchemy import select
 
-from contracts.api.enrolment import EnrolmentApproval, EnrolmentResponse, EnrolmentStatus, InviteResponse
+from contracts.api.enrolment import (
+    EnrolmentDecisionResponse,
+    EnrolmentResponse,
+    EnrolmentStatus,
+    InviteResponse,
+)
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Enrolment
@@ -19,7 +24,7 @@ from orchestrator.common.pages import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.governance.council.checks import stands
+from orchestrator.governance.council.checks import is_in_effect
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.checks import check_invite, check_statement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
@@ -30,10 +35,10 @@ from orchestrator.web.access.principal import Principal
 _PREFIX = "collegium_invite_"
 _SECRET_BYTES = 32
 _INVITED = "invited network"
-_answer = EnrolmentResponse.model_validate
+_response = EnrolmentResponse.model_validate
 
 
-class WrongCheckNumber(UnprocessableError):
+class WrongCheckNumberError(UnprocessableError):
     """What was read out is not the check number; ``groups`` are those that differ, from 1."""
 
     code = "wrong_check_number"
@@ -53,7 +58,7 @@ class EnrolmentService:
     signatures: SignatureService
     actions: GovernanceActionService
 
-    def invite(self, caller: Principal, network: str, group: int, lasts_s: int) -> InviteResponse:
+    def invite(self, caller: Principal, network: str, group: int, ttl_s: int) -> InviteResponse:
         """A new invite and its secret, which nobody sees again.
 
         Raises:
@@ -63,10 +68,10 @@ class EnrolmentService:
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
             self.actions.free_name(unit, network)
-            record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + lasts_s)
+            record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + ttl_s)
             record.issuers = collect_issuers(unit, caller, now_unix_s)
             unit.add(record)
-        return InviteResponse.of(record, secret=secret)
+        return InviteResponse.from_source(record, secret=secret)
 
     def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentResponse:
         """Keep a network's statement until an admin decides; the same again changes nothing.
@@ -88,13 +93,13 @@ class EnrolmentService:
             found = unit.scalar(select(InviteRecord).filter_by(digest=invite_digest(secret)))
             if found is not None:
                 identify(found.network, _INVITED, f"{_INVITED}:{found.network}")
-                known = None if found.enrolment is None else _answer(_record(unit, found.enrolment))
+                known = None if found.enrolment is None else _response(_record(unit, found.enrolment))
                 if known is not None and (known.statement, known.signature) == (statement, signature):
                     return known
             invite = check_invite(found, now_unix_s)
             domain = self.deployment.registry_domain
             others = unit.scalars(select(EnrolmentRecord).order_by(EnrolmentRecord.id))
-            check_statement(invite, statement, signature, domain, list(map(_answer, others)), accepted)
+            check_statement(invite, statement, signature, domain, list(map(_response, others)), accepted)
             signed = statement.model_dump(mode="json")
             record = EnrolmentRecord(statement.node, invite.group, signed, signature, now_unix_s, now_unix_s)
             unit.add(record)
@@ -105,43 +110,43 @@ class EnrolmentService:
                 "enrolment.received", node=statement.node, facts={"network": statement.network}
             )
             unit[StreamRepository].append(announcement, now_unix_s)
-            return _answer(record)
+            return _response(record)
 
     def list(self, after: Key | None, limit: int) -> Page[EnrolmentResponse]:
         """Enrolments, oldest first."""
         with self.records.read() as unit:
-            return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_answer)
+            return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_response)
 
     def get(self, enrolment: int) -> EnrolmentResponse:
         """One enrolment. Raises NotFound."""
         with self.records.read() as unit:
-            return _answer(_record(unit, enrolment))
+            return _response(_record(unit, enrolment))
 
-    def approve(self, enrolment: int, check_number: str | None = None) -> EnrolmentApproval:
+    def approve(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
         """Name the node, and draft its admission unless it is admitted already.
 
         Again, it changes nothing, unless the order has expired.
 
         Raises:
             NotFound: there is no such enrolment.
-            WrongCheckNumber: one is given, and is not the statement's.
+            WrongCheckNumberError: one is given, and is not the statement's.
             Conflict: it was refused.
             Conflict: the node was admitted otherwise, or another one has the name.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
             record = _record(unit, enrolment)
-            statement = _answer(record).statement
+            statement = _response(record).statement
             if check_number is not None:
                 _compare(check_number, statement.check_number(self.deployment.registry_domain))
             if record.status != "approved":
                 _decide(record, "approved", now_unix_s)
             self.actions.name_node(unit, statement.node, statement.network)
             call = Admit(node=statement.node, signer=statement.signer, group=record.group)
-            action = None if stands(unit, call) else self.actions.draft(unit, call).action
-            return EnrolmentApproval(enrolment=_answer(record), action=action)
+            action = None if is_in_effect(unit, call) else self.actions.draft(unit, call).action
+            return EnrolmentDecisionResponse(enrolment=_response(record), action=action)
 
-    def end(self, enrolment: int) -> EnrolmentApproval:
+    def end(self, enrolment: int) -> EnrolmentDecisionResponse:
         """Free the network's name and keys, and draft the node's dismissal. Raises NotFound, Conflict."""
         with self.records.write() as unit:
             record = _record(unit, enrolment)
@@ -153,7 +158,7 @@ class EnrolmentService:
                     unit, record.node, f"{record.statement['network'][:70]} ended {record.id}"
                 )
             action = self.actions.dismiss(unit, record.node)
-            return EnrolmentApproval(enrolment=_answer(record), action=action)
+            return EnrolmentDecisionResponse(enrolment=_response(record), action=action)
 
     def refuse(self, enrolment: int, reason: str) -> EnrolmentResponse:
         """Say no; the statement is kept, and its keys may come again with another invite.
@@ -167,7 +172,7 @@ class EnrolmentService:
             record = _record(unit, enrolment)
             _decide(record, "refused", now_unix_s)
             record.reason = reason
-            return _answer(record)
+            return _response(record)
 
 
 def invite_digest(secret: str) -> str:
@@ -179,7 +184,7 @@ def _compare(heard: str, known: str) -> None:
     digits = re.sub(r"[\s-]", "", heard)
     groups = [digits[start : start + 5] for start in range(0, 25, 5)] + [digits[25:]]
     if wrong := [place + 1 for place, group in enumerate(known.split()) if groups[place] != group]:
-        raise WrongCheckNumber(wrong)
+        raise WrongCheckNumberError(wrong)
 
 
 def _record(unit: UnitOfWork, enrolment: int) -> EnrolmentRecord:

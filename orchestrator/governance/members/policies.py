@@ -36,7 +36,7 @@ NO_POLICY = "none"
 
 
 @dataclass(frozen=True)
-class DeclarationService:
+class PolicyService:
     """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
 
     records: Database
@@ -59,7 +59,7 @@ class DeclarationService:
             node_of_unit(unit, node)
             return unit.page(select(PolicyVersion).filter_by(node=node), PolicyVersion.version, after, limit)
 
-    def declare_policy(
+    def publish_policy(
         self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None
     ) -> PolicyVersion:
         """Keep a new version of a network's policy; the same document again changes nothing.
@@ -86,8 +86,8 @@ class DeclarationService:
                 is_old = PolicyVersion.version <= version - MAX_POLICY_VERSIONS
                 old = delete(PolicyVersion).filter_by(node=node).where(is_old)
                 unit.execute(old.where(PolicyVersion.digest.not_in(approved)))
-            told = Announcement("policy.declared", node=node, facts={"version": version, "digest": digest})
-            unit[StreamRepository].append(told, self.clock.now_unix_s())
+            event = Announcement("policy.published", node=node, facts={"version": version, "digest": digest})
+            unit[StreamRepository].append(event, self.clock.now_unix_s())
             return policy
 
 

@@ -6,6 +6,6 @@ from orchestrator.chain.projection.state import NodeState
 from orchestrator.database import UnitOfWork
 
 
-def node_view(unit: UnitOfWork, node: NodeState, name: str | None) -> NodeResponse:
+def build_node_response(unit: UnitOfWork, node: NodeState, name: str | None) -> NodeResponse:
     """What may be shown of a node."""
-    return NodeResponse.of(node, final=unit[ProjectionRepository].is_final(node), name=name)
+    return NodeResponse.from_source(node, final=unit[ProjectionRepository].is_final(node), name=name)

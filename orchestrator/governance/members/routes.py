@@ -6,7 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
-from contracts.api.base import Integer, ListPage, Name
+from contracts.api.base import ListPage, Name, StrictInteger
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse
 from contracts.api.nodes import NodeResponse, SignatureCheckResponse
@@ -20,7 +20,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
 from orchestrator.governance.council.service import GovernanceActionService
-from orchestrator.governance.members.responses import node_view
+from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -39,7 +39,7 @@ class NodeRequest(Body):
 
     node: Address
     signer: Address
-    group: Annotated[Integer, Field(ge=1, lt=1 << 64)]
+    group: Annotated[StrictInteger, Field(ge=1, lt=1 << 64)]
     name: Name
 
 
@@ -57,8 +57,8 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
     with services.records.read() as unit:
         names = unit[NameRepository].names()
         found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
-        views = [node_view(unit, state, names.get(state.node)) for state in found]
-    return _NODES.answer(Page.of(views, paging.limit, lambda view: (view.node,)))
+        views = [build_node_response(unit, state, names.get(state.node)) for state in found]
+    return _NODES.response(Page.of(views, paging.limit, lambda view: (view.node,)))
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
@@ -73,7 +73,7 @@ def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> Gove
 def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
     """One node."""
     with services.records.read() as unit:
-        return node_view(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
+        return build_node_response(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
 
 
 # What a node signs is proof enough; still, an operator speaks for its own node only.
@@ -85,7 +85,7 @@ def rotate_signer(
 ) -> IntentResponse:
     """Relay the replacement of a node's signing key."""
     permissions.require_node(caller, node)
-    return intent_view(services[MessageService].relay_of_node(node, call))
+    return intent_view(services[MessageService].relay_rotation(node, call))
 
 
 @router.post("/{node}/signature-checks")

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from sqlalchemy import case, select
 
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
-from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, state_of
+from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, derive_site_state
 from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -18,7 +18,7 @@ from orchestrator.governance.members.policies import require_operator
 from orchestrator.governance.members.tables import Contact, Site
 from orchestrator.web.access.principal import Principal
 
-NEVER_HEARD = NetworkStatusResponse(last_contact_unix_s=None, certificate_ends_unix_s=None, sites=())
+NO_STATUS = NetworkStatusResponse(last_contact_unix_s=None, certificate_expires_unix_s=None, sites=())
 
 
 @dataclass(frozen=True)
@@ -28,34 +28,39 @@ class StatusService:
     records: Database
     clock: Clock
 
-    def declare(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
+    def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
         """Replace a network's status. Raises NotAllowed, NotFound."""
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
         with self.records.write() as unit:
             node_of_unit(unit, node)
-            before = statuses(unit, node).get(node, NEVER_HEARD)
-            unit.merge(Contact(node, now_unix_s, status.certificate_ends_unix_s))
+            before = load_statuses(unit, node).get(node, NO_STATUS)
+            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s))
             known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
-            for said in status.sites:
-                site = known.pop(said.name, None) or Site(node, said.name, said.ailment, now_unix_s)
-                if site.ailment != said.ailment:
-                    site.ailment, site.since_unix_s = said.ailment, now_unix_s
-                site.certificate_ends_unix_s = said.certificate_ends_unix_s
-                if site.summary_unix_s is not None and not said.shares_summary:
+            for reported in status.sites:
+                site = known.pop(reported.name, None) or Site(
+                    node, reported.name, reported.problem, now_unix_s
+                )
+                if site.problem != reported.problem:
+                    site.problem, site.since_unix_s = reported.problem, now_unix_s
+                site.certificate_expires_unix_s = reported.certificate_expires_unix_s
+                if site.summary_unix_s is not None and not reported.shares_summary:
                     site.summary = site.summary_unix_s = None
                 unit.add(site)
             for gone in known.values():
                 unit.delete(gone)
             unit.flush()
-            after = statuses(unit, node)[node]
-            if (after.sites, after.certificate_ends_unix_s) != (before.sites, before.certificate_ends_unix_s):
+            after = load_statuses(unit, node)[node]
+            if (after.sites, after.certificate_expires_unix_s) != (
+                before.sites,
+                before.certificate_expires_unix_s,
+            ):
                 unit.note_change()
-                told = Announcement("sites.declared", node=node, facts={"sites": len(after.sites)})
-                unit[StreamRepository].append(told, now_unix_s)
+                event = Announcement("sites.reported", node=node, facts={"sites": len(after.sites)})
+                unit[StreamRepository].append(event, now_unix_s)
             return after
 
-    def declare_egress(
+    def report_egress(
         self, caller: Principal, node: str, name: str, summary: EgressSummary
     ) -> SiteEgressResponse:
         """Replace the summary of a declared site. Raises NotAllowed, NotFound."""
@@ -66,41 +71,43 @@ class StatusService:
                 raise NotFound(f"{node} has declared no site {name}")
             if site.summary != (text := summary.model_dump_json()):
                 site.summary, site.summary_unix_s = text, self.clock.now_unix_s()
-            return SiteEgressResponse.of(summary, site=name, declared_unix_s=site.summary_unix_s)
+            return SiteEgressResponse.from_source(summary, site=name, reported_unix_s=site.summary_unix_s)
 
 
-def statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
+def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
     """By node, of all that were ever heard, or of one; sites by name. Two statements."""
     only = {} if node is None else {"node": node}
     sites = defaultdict(list)
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
-        sites[site.node].append(SiteResponse.of(site, state=state_of(site.ailment)))
+        sites[site.node].append(SiteResponse.from_source(site, state=derive_site_state(site.problem)))
     return {
-        contact.node: NetworkStatusResponse.of(contact, sites=sites[contact.node])
+        contact.node: NetworkStatusResponse.from_source(contact, sites=sites[contact.node])
         for contact in unit.scalars(select(Contact).filter_by(**only))
     }
 
 
-def egress_of(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
+def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
     """The summaries of those sites of a network that share one, by name. One statement."""
     query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
     return [
-        SiteEgressResponse.of(EgressSummary.model_validate_json(text), site=name, declared_unix_s=unix_s)
+        SiteEgressResponse.from_source(
+            EgressSummary.model_validate_json(text), site=name, reported_unix_s=unix_s
+        )
         for name, unix_s, text in sorted(unit.execute(query), key=lambda row: str(row.name))
         if text is not None
     ]
 
 
-def privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse]:
+def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse]:
     """Of each network that ever approved a task, for all roles. Three statements. Raises NotFound."""
     digest = task_of_unit(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()
-    said: dict[str, list[TaskEgress]] = defaultdict(list)
+    reported: dict[str, list[TaskEgress]] = defaultdict(list)
     for node, text in unit.execute(select(Site.node, case((Site.summary.contains(digest), Site.summary)))):
         sites[node] += 1
         tasks = () if text is None else EgressSummary.model_validate_json(text).tasks
-        said[node] += [each for each in tasks if each.spec_digest == digest]
+        reported[node] += [each for each in tasks if each.spec_digest == digest]
     return [
-        PrivacySpentResponse.of_sites(node, sites[node], said[node])
+        PrivacySpentResponse.of_sites(node, sites[node], reported[node])
         for node in unit[ProjectionRepository].approvals(task)
     ]

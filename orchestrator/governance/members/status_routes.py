@@ -9,8 +9,8 @@ from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgres
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import node_of_unit
 from orchestrator.common.pages import Page
-from orchestrator.governance.members.policies import DeclarationService
-from orchestrator.governance.members.status import NEVER_HEARD, StatusService, egress_of, statuses
+from orchestrator.governance.members.policies import PolicyService
+from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -34,15 +34,15 @@ def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> Net
     permissions.require_node(caller, node)
     with services.records.read() as unit:
         node_of_unit(unit, node)
-        return statuses(unit, node).get(node, NEVER_HEARD)
+        return load_statuses(unit, node).get(node, NO_STATUS)
 
 
 @router.put("/sites")
-def declare_sites(
+def report_sites(
     node: NodeInPath, request: NetworkStatus, services: ServicesOfApp, caller: Caller
 ) -> NetworkStatusResponse:
     """Replace the status of the operator's own network; a running node does it by itself."""
-    return services[StatusService].declare(caller, node, request)
+    return services[StatusService].report(caller, node, request)
 
 
 @router.get("/egress")
@@ -54,12 +54,14 @@ def list_egress(
     listing = Listing(f"egress of {node}", (str,))
     with services.records.read() as unit:
         node_of_unit(unit, node)
-        found = egress_of(unit, node)
-    return listing.answer(Page.within(found, paging.after(listing), paging.limit, lambda each: (each.site,)))
+        found = load_egress(unit, node)
+    return listing.response(
+        Page.within(found, paging.after(listing), paging.limit, lambda each: (each.site,))
+    )
 
 
 @router.put("/sites/{site}/egress")
-def declare_egress(
+def report_egress(
     node: NodeInPath,
     site: Annotated[Name, Path(description="a site that the network has declared")],
     request: EgressSummary,
@@ -67,7 +69,7 @@ def declare_egress(
     caller: Caller,
 ) -> SiteEgressResponse:
     """Replace the summary of what left a site of the operator's own network."""
-    return services[StatusService].declare_egress(caller, node, site, request)
+    return services[StatusService].report_egress(caller, node, site, request)
 
 
 @router.get("/policy")
@@ -75,13 +77,13 @@ def get_policy(
     node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller
 ) -> PolicyResponse:
     """A network's policy as it is now."""
-    policy = services[DeclarationService].policy(caller, node)
+    policy = services[PolicyService].policy(caller, node)
     response.headers["ETag"] = entity_tag(policy.digest)
     return PolicyResponse.model_validate(policy)
 
 
 @router.put("/policy")
-def declare_policy(
+def publish_policy(
     node: NodeInPath,
     request: PolicyRequest,
     response: Response,
@@ -90,7 +92,7 @@ def declare_policy(
     expected: ExpectedVersions,
 ) -> PolicyResponse:
     """Declare a new version of the policy of the operator's own network; earlier ones stay readable."""
-    policy = services[DeclarationService].declare_policy(caller, node, request.document, expected)
+    policy = services[PolicyService].publish_policy(caller, node, request.document, expected)
     response.headers["ETag"] = entity_tag(policy.digest)
     return PolicyResponse.model_validate(policy)
 
@@ -101,5 +103,5 @@ def list_policies(
 ) -> ListPage[PolicyResponse]:
     """Every version of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
-    page = services[DeclarationService].policies(caller, node, paging.after(listing), paging.limit)
-    return listing.answer(page.shown_as(PolicyResponse.model_validate))
+    page = services[PolicyService].policies(caller, node, paging.after(listing), paging.limit)
+    return listing.response(page.shown_as(PolicyResponse.model_validate))

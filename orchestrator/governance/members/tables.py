@@ -19,7 +19,7 @@ class Contact(Record):
 
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     last_contact_unix_s: Mapped[int]
-    certificate_ends_unix_s: Mapped[int | None]
+    certificate_expires_unix_s: Mapped[int | None]
 
 
 class Site(Record):
@@ -29,9 +29,9 @@ class Site(Record):
 
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     name: Mapped[str] = mapped_column(String(100), primary_key=True)
-    ailment: Mapped[Ailment | None] = mapped_column(String(20))
+    problem: Mapped[Ailment | None] = mapped_column(String(20))
     since_unix_s: Mapped[int]
-    certificate_ends_unix_s: Mapped[int | None] = mapped_column(default=None)
+    certificate_expires_unix_s: Mapped[int | None] = mapped_column(default=None)
     summary: Mapped[str | None] = mapped_column(Text, deferred=True, default=None)
     summary_unix_s: Mapped[int | None] = mapped_column(default=None)
 
@@ -46,7 +46,7 @@ class Withdrawal(Record):
     task: Mapped[int]
     first_round: Mapped[int]
     records: Mapped[int]
-    declared_unix_s: Mapped[int]
+    reported_unix_s: Mapped[int]
     remedy: Mapped[Remedy | None] = mapped_column(String(20), default=None)
     next_task: Mapped[int | None] = mapped_column(default=None)
     reason: Mapped[str | None] = mapped_column(Text, default=None)
@@ -62,7 +62,7 @@ class PolicyVersion(Record):
     version: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)
     digest: Mapped[str] = mapped_column(DigestText)
     canonical: Mapped[str] = mapped_column(Text)
-    declared_unix_s: Mapped[int]
+    reported_unix_s: Mapped[int]
 
     @property
     def document(self) -> Any:

@@ -7,13 +7,13 @@ from fastapi import APIRouter, Path
 from pydantic import Field, model_validator
 from sqlalchemy import select
 
-from contracts.api.base import Integer, ListPage, Whole
+from contracts.api.base import ListPage, NonNegativeInt, StrictInteger
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.withdrawals import Remedy, WithdrawalResponse
 from orchestrator.common.pages import Page
-from orchestrator.governance.members.status import privacy_spent
+from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
-from orchestrator.governance.members.withdrawals import WithdrawalService, with_lineage, withdrawal_of
+from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal, with_lineage
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, WithoutNull
 from orchestrator.web.paging import Listing, PagingOfRequest
@@ -24,14 +24,14 @@ router = APIRouter(prefix="/v1", tags=["withdrawals"], route_class=Authenticated
 
 _WITHDRAWALS = Listing("withdrawals", (int,))
 _InPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the withdrawal's number")]
-_Positive = Annotated[Whole, Field(ge=1)]
+_Positive = Annotated[NonNegativeInt, Field(ge=1)]
 
 
 class WithdrawalRequest(Body):
     """So many records were withdrawn that the network trained on from this round on. It names no person."""
 
     task: _Positive
-    first_round: Annotated[Integer, Field(ge=1, lt=1 << 32)]
+    first_round: Annotated[StrictInteger, Field(ge=1, lt=1 << 32)]
     records: _Positive
 
 
@@ -52,11 +52,11 @@ class RemedyRequest(Body):
 
 
 @router.post("/nodes/{node}/withdrawals", status_code=HTTPStatus.CREATED)
-def declare_withdrawal(
+def report_withdrawal(
     node: NodeInPath, request: WithdrawalRequest, services: ServicesOfApp, caller: Caller
 ) -> WithdrawalResponse:
     """Declare that records of the operator's own network were withdrawn; the models that follow from them."""
-    return services[WithdrawalService].declare(caller, node, **request.model_dump())
+    return services[WithdrawalService].report(caller, node, **request.model_dump())
 
 
 @router.get("/withdrawals")
@@ -67,14 +67,14 @@ def list_withdrawals(
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.records.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
-        return _WITHDRAWALS.answer(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
+        return _WITHDRAWALS.response(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
 
 
 @router.get("/withdrawals/{withdrawal}")
 def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalResponse:
     """One withdrawal, with the models that follow from it now."""
     with services.records.read() as unit:
-        return withdrawal_of(unit, withdrawal, caller.node)
+        return load_withdrawal(unit, withdrawal, caller.node)
 
 
 @router.put("/withdrawals/{withdrawal}/remedy")
@@ -91,4 +91,4 @@ def list_privacy_spent(
 ) -> ListPage[PrivacySpentResponse]:
     """What each network's hospitals declare of their updates for a task; all on one page."""
     with services.records.read() as unit:
-        return ListPage(items=tuple(privacy_spent(unit, task)), next_cursor=None)
+        return ListPage(items=tuple(load_privacy_spent(unit, task)), next_cursor=None)

@@ -9,8 +9,8 @@ from functools import cache, partial
 
 from sqlalchemy import select
 
-from contracts.api.lineage import descent
-from contracts.api.withdrawals import ModelPlace, Remedy, WithdrawalResponse
+from contracts.api.lineage import find_descendants
+from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -34,7 +34,7 @@ class WithdrawalService:
     records: Database
     clock: Clock
 
-    def declare(
+    def report(
         self, caller: Principal, node: str, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
         """Keep a network's withdrawal. Raises NotAllowed, NotFound, UnprocessableError, Conflict."""
@@ -47,14 +47,14 @@ class WithdrawalService:
                 raise Conflict(f"{MAX_OPEN} withdrawals of {node} wait for the admin already")
             row = Withdrawal(node, task, first_round, records, self.clock.now_unix_s())
             unit.add(row)
-            return self._told(unit, "withdrawal.declared", row)
+            return self._announce(unit, "withdrawal.reported", row)
 
     def record_remedy(
         self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
     ) -> WithdrawalResponse:
         """Say what was done, in place of what was said before. Raises NotFound, UnprocessableError."""
         with self.records.write() as unit:
-            found = withdrawal_of(unit, number)
+            found = load_withdrawal(unit, number)
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
                 return found
             if next_task is not None:
@@ -62,22 +62,22 @@ class WithdrawalService:
                 if next_task <= found.task:
                     raise UnprocessableError(f"next_task must be a later task than {found.task}")
                 if any((model.task, model.round) == (next_task, 0) for model in found.models):
-                    words = f"task {next_task} begins with a model that follows from the withdrawn records"
-                    raise UnprocessableError(words, code="initial_adapter_is_affected")
+                    message = f"task {next_task} begins with a model that follows from the withdrawn records"
+                    raise UnprocessableError(message, code="initial_adapter_is_affected")
             row = unit.get_one(Withdrawal, number)
             row.remedy, row.next_task, row.reason = remedy, next_task, reason
             row.remedied_unix_s = self.clock.now_unix_s()
-            return self._told(unit, "withdrawal.remedied", row)
+            return self._announce(unit, "withdrawal.remedied", row)
 
-    def _told(self, unit: UnitOfWork, kind: str, row: Withdrawal) -> WithdrawalResponse:
+    def _announce(self, unit: UnitOfWork, kind: str, row: Withdrawal) -> WithdrawalResponse:
         unit.flush()
         unit.refresh(row)
-        told = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
-        unit[StreamRepository].append(told, self.clock.now_unix_s())
+        event = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
+        unit[StreamRepository].append(event, self.clock.now_unix_s())
         return with_lineage(unit, [row])[0]
 
 
-def withdrawal_of(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
+def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
     """One withdrawal; with ``node``, only one of that network. Raises NotFound."""
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
@@ -85,13 +85,13 @@ def withdrawal_of(unit: UnitOfWork, number: int, node: str | None = None) -> Wit
     return with_lineage(unit, [row])[0]
 
 
-def withdrawals_of_node(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
+def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
     """A network's newest, newest first."""
     query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
     return with_lineage(unit, unit.scalars(query).all())
 
 
-def withdrawals_touching(
+def list_related_withdrawals(
     unit: UnitOfWork, *, digest: str | None = None, task: int | None = None
 ) -> list[WithdrawalResponse]:
     """Those that a model follows from, or that a task has to do with; without either, all. Oldest first.
@@ -122,7 +122,7 @@ def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[Withdrawa
     }
     models = {
         each.task: [
-            ModelPlace(
+            ModelRef(
                 task=each.task,
                 round=0,
                 digest=cut.get(each.terms.initial_adapter_digest) or each.terms.initial_adapter_digest,
@@ -131,17 +131,17 @@ def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[Withdrawa
         for each in tasks
     }
     for (task, number), digest in sorted(finals.items()):
-        models[task].append(ModelPlace(task=task, round=number, digest=digest))
+        models[task].append(ModelRef(task=task, round=number, digest=digest))
     proposed = chain.proposal_rounds({row.node for row in rows})
-    descent_of = cache(partial(descent, models))
+    find_descendants_cached = cache(partial(find_descendants, models))
 
-    def answer(row: Withdrawal) -> WithdrawalResponse:
+    def response(row: Withdrawal) -> WithdrawalResponse:
         accepted_by_round = proposed.get((row.node, row.task), {})
         published = sorted(number for number in accepted_by_round if number >= row.first_round)
         first = next((number for number in published if accepted_by_round[number]), None)
-        before, following = (None, ()) if first is None else descent_of(row.task, first)
-        return WithdrawalResponse.of(
+        before, following = (None, ()) if first is None else find_descendants_cached(row.task, first)
+        return WithdrawalResponse.from_source(
             row, models=following, last_model_before=before, published_rounds=tuple(published)
         )
 
-    return list(map(answer, rows))
+    return list(map(response, rows))

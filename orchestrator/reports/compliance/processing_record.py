@@ -5,14 +5,14 @@ from typing import get_args
 
 from contracts.api.models import NetworkResponse
 from contracts.api.processing_record import (
-    Measure,
+    MissingField,
     ParticipantResponse,
     ProcessingRecordResponse,
     Recipient,
     Retention,
+    SecurityMeasure,
     TransferKind,
     TransferResponse,
-    Unknown,
 )
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
@@ -38,7 +38,7 @@ _TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
 """The phase in which each kind leaves a network, and who can read it."""
 
 
-def processing_record(
+def build_processing_record(
     unit: UnitOfWork, artifacts: ArtifactStore, options: AppOptions, task: int
 ) -> ProcessingRecordResponse:
     """The record; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
@@ -52,7 +52,7 @@ def processing_record(
     newest = {proposal.node: proposal.report_digest for each in rounds for proposal in each.proposals}
     reports = {node: read_report(artifacts, digest) for node, digest in newest.items()}
     is_set_up = {"tls": options.is_https, "single_sign_on": options.identity_provider is not None}
-    return ProcessingRecordResponse.of(
+    return ProcessingRecordResponse.from_source(
         state,
         task_name=unit[NameRepository].of_task(state.terms.spec_digest),
         status=task_status(state),
@@ -63,7 +63,7 @@ def processing_record(
         record_kind=spec.data.kind,
         strata=strata_of(spec.data),
         participants=[
-            ParticipantResponse.of(
+            ParticipantResponse.from_source(
                 approval,
                 node_name=names.get(node),
                 is_approved=node in state.approved,
@@ -75,7 +75,9 @@ def processing_record(
             for node, approval in projection.approvals(task).items()
         ],
         members=[
-            NetworkResponse.of(n, node_name=names.get(n.node)) for n in projection.nodes() if n.admitted
+            NetworkResponse.from_source(n, node_name=names.get(n.node))
+            for n in projection.nodes()
+            if n.admitted
         ],
         transfers=[
             TransferResponse(
@@ -88,6 +90,6 @@ def processing_record(
         ],
         retention=get_args(Retention),
         unnamed_artifact_days=options.artifact_retention_days or None,
-        measures=[each for each in get_args(Measure) if is_set_up.get(each, True)],
-        to_fill_in=get_args(Unknown),
+        measures=[each for each in get_args(SecurityMeasure) if is_set_up.get(each, True)],
+        missing_fields=get_args(MissingField),
     )

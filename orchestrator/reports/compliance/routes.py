@@ -12,7 +12,7 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.audit import export
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import processing_record
+from orchestrator.reports.compliance.processing_record import build_processing_record
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
@@ -29,25 +29,29 @@ def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
 @router.get("/tasks/{task}/evidence", response_class=ClosingStream, responses=_file(evidence.MEDIA_TYPE))
 def export_evidence(task: TaskInPath, request: Request, services: ServicesOfApp, caller: Caller) -> Response:
     """A zip of the task's artifacts and the audit log, which `collegium verify --bundle` checks."""
-    pieces = services[EvidenceService].bundle(task)
-    return download(request, caller, pieces, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
+    chunks = services[EvidenceService].bundle(task)
+    return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
 
 
 @router.get("/audit/export", response_class=ClosingStream, responses=_file(export.MEDIA_TYPE))
 def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) -> Response:
     """The whole audit log, one row a line, which `collegium audit verify` checks."""
-    return download(request, caller, services[EvidenceService].audit_log(), "audit.jsonl", export.MEDIA_TYPE)
+    return stream_download(
+        request, caller, services[EvidenceService].audit_log(), "audit.jsonl", export.MEDIA_TYPE
+    )
 
 
 @router.get("/tasks/{task}/processing-record")
 def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordResponse:
     """What the hub knows for the record of processing activities, and what the controller must add."""
     with services.records.read() as unit:
-        return processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
+        return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
 
 
-def download(request: Request, who: Principal, pieces: Generator[bytes], name: str, kind: str) -> Response:
+def stream_download(
+    request: Request, who: Principal, chunks: Generator[bytes], name: str, kind: str
+) -> Response:
     """A file to save; it counts as an artifact on its way."""
     downloads: Downloads = request.app.state.downloads
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
-    return ClosingStream(downloads.counted(who, pieces), headers, kind)
+    return ClosingStream(downloads.counted(who, chunks), headers, kind)

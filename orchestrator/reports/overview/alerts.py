@@ -7,18 +7,18 @@ from sqlalchemy import BigInteger, Select, Text, cast, func, literal, null, sele
 
 from contracts.api.events import DeliveryStatus
 from contracts.api.nodes import NetworkStatusResponse
-from contracts.api.overview import Concern, OverviewResponse, TroubleKind
+from contracts.api.overview import Alert, OverviewResponse, ProblemKind
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import Verdict
 from orchestrator.database.alerts.tables import Notice
 from orchestrator.governance.council.queries import GovernanceActionRepository
-from orchestrator.governance.council.rules import counted
+from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
-from orchestrator.governance.members.status import statuses
+from orchestrator.governance.members.status import load_statuses
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.reports.overview.consortium import Consortium
-from orchestrator.rounds.comments.service import remarks_of
+from orchestrator.rounds.comments.service import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
@@ -30,100 +30,112 @@ SILENT_NETWORK_S = 20 * 60
 """A node declares its status every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
 _MAX_FAULTS = _MAX_ACTIONS = 100
-_TROUBLES = get_args(TroubleKind)
-_NEEDS = {
+_TROUBLES = get_args(ProblemKind)
+_REQUIRED_PERMISSIONS = {
     "enrolment": "list_enrolments",
     "withdrawal": "list_withdrawals",
     "webhook": "list_webhooks",
     "audit": "get_audit_state",
 }
-_OF_OPERATORS = ("asked", "own_fine", "own_certificate")
+_OPERATOR_KINDS = ("asked", "own_fine", "own_certificate")
 
 
-def overview(whole: Consortium, reader: Principal) -> OverviewResponse:
+def build_overview(consortium: Consortium, reader: Principal) -> OverviewResponse:
     """An operator gets its own network's decisions; everybody else the admin's."""
-    heard = statuses(whole.unit, reader.node) if may(reader, "list_sites") else {}
-    found = [*_noted(whole), *_of_tasks(whole, reader), *(() if reader.node else waiting_actions(whole))]
-    for node, status in heard.items():
-        if node in whole.nodes and whole.nodes[node].admitted:
-            found += troubles_of_network(node, status, whole.now_unix_s, is_own=reader.node == node)
-    visible = [each for each in found if may(reader, _NEEDS.get(each.kind, "get_overview"))]
+    statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
+    found = [
+        *_find_stored_alerts(consortium),
+        *_find_task_alerts(consortium, reader),
+        *(() if reader.node else waiting_actions(consortium)),
+    ]
+    for node, status in statuses.items():
+        if node in consortium.nodes and consortium.nodes[node].admitted:
+            found += find_network_problems(node, status, consortium.now_unix_s, is_own=reader.node == node)
+    visible = [each for each in found if may(reader, _REQUIRED_PERMISSIONS.get(each.kind, "get_overview"))]
     decisions = [
         each
         for each in visible
-        if each.kind not in _TROUBLES and (each.kind in _OF_OPERATORS) == (reader.node is not None)
+        if each.kind not in _TROUBLES and (each.kind in _OPERATOR_KINDS) == (reader.node is not None)
     ]
-    troubles = [each for each in visible if each.kind in _TROUBLES]
+    problems = [each for each in visible if each.kind in _TROUBLES]
     return OverviewResponse(
         decisions=sorted(decisions, key=lambda each: (each.until_unix_s or 1 << 62, each.since_unix_s or 0)),
-        troubles=sorted(troubles, key=lambda each: _TROUBLES.index(each.kind)),
+        problems=sorted(problems, key=lambda each: _TROUBLES.index(each.kind)),
     )
 
 
-def troubles_of_network(
+def find_network_problems(
     node: str, status: NetworkStatusResponse, now_unix_s: int, *, is_own: bool = False
-) -> list[Concern]:
+) -> list[Alert]:
     """The worst first. What a silent network last said of its sites is old, and is left out."""
     if status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S:
-        return [Concern(kind="silent", node=node, since_unix_s=status.last_contact_unix_s)]
+        return [Alert(kind="silent", node=node, since_unix_s=status.last_contact_unix_s)]
     found = [
-        Concern(
-            kind="site", node=node, subject=site.name, detail=site.ailment, since_unix_s=site.since_unix_s
-        )
+        Alert(kind="site", node=node, subject=site.name, detail=site.problem, since_unix_s=site.since_unix_s)
         for site in status.sites
-        if site.ailment is not None
+        if site.problem is not None
     ]
-    ends_unix_s = status.certificate_ends_unix_s
+    ends_unix_s = status.certificate_expires_unix_s
     if ends_unix_s is not None and ends_unix_s < now_unix_s + CERTIFICATE_NOTICE_S:
         found.append(
-            Concern(kind="own_certificate" if is_own else "certificate", node=node, until_unix_s=ends_unix_s)
+            Alert(kind="own_certificate" if is_own else "certificate", node=node, until_unix_s=ends_unix_s)
         )
     return found
 
 
-def _of_tasks(whole: Consortium, reader: Principal) -> Iterator[Concern]:
-    now_unix_s, head = whole.now_unix_s, whole.chain.last_block()
-    living = [task for task in whole.tasks.values() if task.status in ("active", "paused")]
+def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Alert]:
+    now_unix_s, head = consortium.now_unix_s, consortium.chain.last_block()
+    ongoing = [task for task in consortium.tasks.values() if task.status in ("active", "paused")]
     # Some chains make no block while nobody sends anything.
-    if head is None or (whole.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
-        yield Concern(kind="chain", since_unix_s=head and head.timestamp_unix_s)
-    for each in whole.open_rounds.values():
+    if head is None or (consortium.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
+        yield Alert(kind="chain", since_unix_s=head and head.timestamp_unix_s)
+    for each in consortium.open_rounds.values():
         if now_unix_s >= each.deadline_unix_s + LATE_ROUND_S:
-            yield Concern(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
-    has_money = any(task.treasury for task in whole.tasks.values())
+            yield Alert(kind="late", task=each.task, round=each.round, since_unix_s=each.deadline_unix_s)
+    has_money = any(task.treasury for task in consortium.tasks.values())
     fined = [
         (each, each.fine.appeal_until_unix_s)
-        for each in (whole.chain.newest_faults(_MAX_FAULTS) if has_money else ())
+        for each in (consortium.chain.newest_faults(_MAX_FAULTS) if has_money else ())
         if each.fine and not each.fine.is_waived and now_unix_s < each.fine.appeal_until_unix_s
     ]
     about = {(each.task, each.round) for each, _ in fined} | {
-        (task.task, 0) for task in living if reader.node
+        (task.task, 0) for task in ongoing if reader.node
     }
-    said = {(each.kind, each.task, each.round, each.node) for each in remarks_of(whole.unit, reader, about)}
+    commented = {
+        (each.kind, each.task, each.round, each.node)
+        for each in load_comments(consortium.unit, reader, about)
+    }
     for fault, until_unix_s in fined:
         is_own = fault.node == reader.node
-        if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in said:
-            yield Concern.of(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
-    for task in living:
+        if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in commented:
+            yield Alert.from_source(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
+    for task in ongoing:
         if task.status == "paused":
-            yield Concern(kind="paused", task=task.task)
-        elif whole.stage(task) == "waiting":
-            lacking = whole.seats_lacking(task)
-            yield Concern(kind="approvals", task=task.task, number=lacking, since_unix_s=task.created_unix_s)
-        has_answered = reader.node in task.approved or ("declined", task.task, 0, reader.node) in said
-        if reader.node and not has_answered and any(each.node == reader.node for each in whole.asked(task)):
-            yield Concern(kind="asked", task=task.task, since_unix_s=task.created_unix_s)
+            yield Alert(kind="paused", task=task.task)
+        elif consortium.stage(task) == "waiting":
+            lacking = consortium.missing_seats(task)
+            yield Alert(kind="approvals", task=task.task, number=lacking, since_unix_s=task.created_unix_s)
+        has_answered = reader.node in task.approved or ("declined", task.task, 0, reader.node) in commented
+        if (
+            reader.node
+            and not has_answered
+            and any(each.node == reader.node for each in consortium.requested_networks(task))
+        ):
+            yield Alert(kind="asked", task=task.task, since_unix_s=task.created_unix_s)
 
 
-def waiting_actions(whole: Consortium) -> Iterator[Concern]:
+def waiting_actions(consortium: Consortium) -> Iterator[Alert]:
     """The newest orders that lack signatures."""
-    council, head = whole.chain.council(), whole.chain.last_block()
+    council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:
         return
-    for record in whole.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
-        action, lacking = record.file.action, council.threshold - len(counted(record.file, council))
+    for record in consortium.unit[GovernanceActionRepository].unexecuted(head.timestamp_unix_s, _MAX_ACTIONS):
+        action, lacking = (
+            record.file.action,
+            council.threshold - len(filter_member_signatures(record.file, council)),
+        )
         if lacking > 0:
-            yield Concern(
+            yield Alert(
                 kind="action",
                 subject=record.digest,
                 detail=action.call.kind,
@@ -133,10 +145,10 @@ def waiting_actions(whole: Consortium) -> Iterator[Concern]:
             )
 
 
-def _noted(whole: Consortium) -> Iterator[Concern]:
+def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
     """What stands in the hub's small tables, in one statement."""
     runs, deliveries = FlowerRunRecord, Delivery
-    newest_runs = select(func.max(runs.id)).where(runs.task.in_(whole.open_rounds)).group_by(runs.task)
+    newest_runs = select(func.max(runs.id)).where(runs.task.in_(consortium.open_rounds)).group_by(runs.task)
     newest_tried = (
         select(func.max(deliveries.id)).where(deliveries.attempts > 0).group_by(deliveries.subscription)
     )
@@ -153,7 +165,7 @@ def _noted(whole: Consortium) -> Iterator[Concern]:
             number=Withdrawal.id,
             task=Withdrawal.task,
             node=Withdrawal.node,
-            since_unix_s=Withdrawal.declared_unix_s,
+            since_unix_s=Withdrawal.reported_unix_s,
         ).where(Withdrawal.remedy.is_(None)),
         _row(
             "coordinator",
@@ -172,9 +184,9 @@ def _noted(whole: Consortium) -> Iterator[Concern]:
         # A task that waits for approvals is among the decisions; the hub is not ill of it.
         _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
     )
-    for row in whole.unit.execute(query).mappings():
-        if row["kind"] != "coordinator" or whole.open_rounds[row["task"]].round == row["round"]:
-            yield Concern.model_validate(dict(row))
+    for row in consortium.unit.execute(query).mappings():
+        if row["kind"] != "coordinator" or consortium.open_rounds[row["task"]].round == row["round"]:
+            yield Alert.model_validate(dict(row))
 
 
 def _row(kind: str, **columns: Any) -> Select[*tuple[Any, ...]]:

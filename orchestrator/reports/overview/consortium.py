@@ -10,9 +10,9 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound
 from orchestrator.database import UnitOfWork
-from orchestrator.governance.members.responses import node_view
-from orchestrator.rounds.responses import round_view
-from orchestrator.tasks.responses import task_views
+from orchestrator.governance.members.responses import build_node_response
+from orchestrator.rounds.responses import build_round_response
+from orchestrator.tasks.responses import build_task_responses
 
 
 class Consortium:
@@ -32,20 +32,20 @@ class Consortium:
         """A node as people call it; without a name, by the ends of its address."""
         return self._names.get(node) or f"{node[:6]}…{node[-4:]}"
 
-    def name_of_spec(self, digest: str) -> str:
+    def spec_name(self, digest: str) -> str:
         """A task that may not be on chain yet, as people call it."""
         return self.unit[NameRepository].of_task(digest) or f"{digest[:6]}…{digest[-4:]}"
 
     @cached_property
     def nodes(self) -> dict[str, NodeResponse]:
         """Every node that was ever admitted, in the order of their names."""
-        views = (node_view(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
+        views = (build_node_response(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
         return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
 
     @cached_property
     def tasks(self) -> dict[int, TaskResponse]:
         """Every task, newest first."""
-        return {each.task: each for each in task_views(self.unit, self.chain.tasks()[::-1])}
+        return {each.task: each for each in build_task_responses(self.unit, self.chain.tasks()[::-1])}
 
     def task(self, number: int) -> TaskResponse:
         """One task. Raises NotFound."""
@@ -57,20 +57,22 @@ class Consortium:
     def open_rounds(self) -> dict[int, RoundResponse]:
         """By task; without their gas."""
         states = self.chain.open_rounds()
-        return {each.task: round_view(self.unit, each, {}, self.now_unix_s) for each in states}
+        return {each.task: build_round_response(self.unit, each, {}, self.now_unix_s) for each in states}
 
-    def asked(self, task: TaskResponse) -> list[NodeResponse]:
+    def requested_networks(self, task: TaskResponse) -> list[NodeResponse]:
         """The admitted networks that a task asks, and those that approve it unasked."""
-        wanted = {*task.asked, *task.approved}
+        wanted = {*task.requested_nodes, *task.approved}
         return [
-            each for each in self.nodes.values() if each.admitted and (not task.asked or each.node in wanted)
+            each
+            for each in self.nodes.values()
+            if each.admitted and (not task.requested_nodes or each.node in wanted)
         ]
 
     def is_in_notice(self, task: TaskResponse, node: NodeResponse) -> bool:
         """Whether a network came after the task, and still waits for its seat."""
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
-    def seats_lacking(self, task: TaskResponse) -> int:
+    def missing_seats(self, task: TaskResponse) -> int:
         """How many more groups a round needs. Whether their collateral is enough, only the chain can say."""
         approving = (self.nodes[node] for node in task.approved)
         groups = {each.group for each in approving if each.admitted and not self.is_in_notice(task, each)}
@@ -79,6 +81,6 @@ class Consortium:
     def stage(self, task: TaskResponse) -> str:
         """Its status, told finer: an active task is running or waiting, a finished one may have expired."""
         if task.status == "active":
-            return "waiting" if task.open_round is None and self.seats_lacking(task) else "running"
+            return "waiting" if task.open_round is None and self.missing_seats(task) else "running"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds
         return "expired" if is_short else task.status

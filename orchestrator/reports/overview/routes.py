@@ -3,7 +3,7 @@
 from fastapi import APIRouter
 
 from contracts.api.overview import OverviewResponse
-from orchestrator.reports.overview.alerts import overview
+from orchestrator.reports.overview.alerts import build_overview
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.services import ServicesOfApp
@@ -15,4 +15,4 @@ router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=Authentic
 def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewResponse:
     """What waits for the caller's decision, and what is degraded: the dashboard's first page."""
     with services.records.read() as unit:
-        return overview(Consortium(unit, services.clock), caller)
+        return build_overview(Consortium(unit, services.clock), caller)

@@ -17,15 +17,15 @@ from orchestrator.rounds.absences.tables import AbsenceNote
 WORKING_PHASES = (Phase.TRAINING, Phase.OPENING, Phase.COMMITTING, Phase.REVEALING, Phase.ATTESTING)
 """The phases in which nodes hand something in."""
 
-_AT_THE_NODE = 'Its operator finds the cause with "collegium node status".'
-_WORDS = {
+_CHECK_STATUS = 'Its operator finds the cause with "collegium node status".'
+_EXPLANATIONS = {
     AbsenceReason.NOT_CONNECTED: (
         "its node is not connected to the hub",
         'Its operator checks that "collegium node start" runs and reaches the hub.',
     ),
-    AbsenceReason.NO_ANSWER: ("its node was asked and gave no answer", _AT_THE_NODE),
-    AbsenceReason.NODE_FAILED: ("its node failed", _AT_THE_NODE),
-    AbsenceReason.INNER_FAILED: ("the work failed inside the network", _AT_THE_NODE),
+    AbsenceReason.NO_ANSWER: ("its node was asked and gave no answer", _CHECK_STATUS),
+    AbsenceReason.NODE_FAILED: ("its node failed", _CHECK_STATUS),
+    AbsenceReason.INNER_FAILED: ("the work failed inside the network", _CHECK_STATUS),
     AbsenceReason.TOO_LATE: (
         "its hospitals were not done in time",
         "Longer phases in the next task, or fewer steps, help if this happens again.",
@@ -58,18 +58,18 @@ _WORDS = {
         "what its node sent breaks a rule of the protocol",
         "Its operator checks that node and hub are of one version.",
     ),
-    AbsenceReason.REFUSED: ("its node refused", _AT_THE_NODE),
+    AbsenceReason.REFUSED: ("its node refused", _CHECK_STATUS),
 }
-_UNKNOWN = ("nothing came, and the hub does not know why", _AT_THE_NODE)
+_UNKNOWN = ("nothing came, and the hub does not know why", _CHECK_STATUS)
 
 
-def notes_of_rounds(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
+def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
     """The notes of a task's rounds from ``first`` to ``last``."""
     query = select(AbsenceNote).where(AbsenceNote.task == task, AbsenceNote.round.between(first, last))
     return unit.scalars(query).all()
 
 
-def absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
+def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
     """Who missed a phase that is over, and who is kept from the present one; by phase."""
     return tuple(
         absence
@@ -85,13 +85,13 @@ def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> 
     for node in state.missing(phase):
         note = note_of.get(node)
         if is_over or (note is not None and note.reason != AbsenceReason.NO_ANSWER):
-            why, advice = _UNKNOWN if note is None else _WORDS[AbsenceReason(note.reason)]
+            explanation, advice = _UNKNOWN if note is None else _EXPLANATIONS[AbsenceReason(note.reason)]
             yield AbsenceResponse(
                 node=node,
                 phase=phase,
                 reason=None if note is None else note.reason,
                 since_unix_s=None if note is None else note.since_unix_s,
-                why=why,
+                explanation=explanation,
                 advice=advice,
             )
 

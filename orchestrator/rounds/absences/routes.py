@@ -7,7 +7,7 @@ from pydantic import Field, field_validator
 from sqlalchemy import delete
 
 from contracts.api.absences import AbsenceList, WorkingPhase
-from contracts.api.base import Whole
+from contracts.api.base import NonNegativeInt
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
@@ -15,7 +15,7 @@ from orchestrator.chain.projection.lookups import round_of_unit
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.errors import NotAllowed
 from orchestrator.database import UnitOfWork
-from orchestrator.rounds.absences.responses import absences, notes_of_rounds
+from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.absences.tables import AbsenceNote
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
@@ -32,7 +32,7 @@ class AbsenceNoteBody(Body):
 
     node: Address
     reason: AbsenceReason
-    since_unix_s: Whole
+    since_unix_s: NonNegativeInt
 
 
 class AbsenceNotes(Body):
@@ -57,8 +57,8 @@ def list_absences(
         return _absent(unit, round_of_unit(unit, task, round_number))
 
 
-@router.put("/{round_number}/absences/{phase}", operation_id="note_absences")
-def note_absences(
+@router.put("/{round_number}/absences/{phase}", operation_id="report_absences")
+def report_absences(
     task: TaskInPath,
     round_number: RoundInPath,
     phase: Annotated[WorkingPhase, Path(description="the phase in which they have not answered")],
@@ -78,7 +78,7 @@ def note_absences(
                 raise NotAllowed(
                     f"{note.node} is not drawn in round {round_number} of task {task}", code="not_drawn"
                 )
-        known = notes_of_rounds(unit, task, round_number, round_number)
+        known = load_absence_notes(unit, task, round_number, round_number)
         if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
             unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))
             unit.add_all(notes)
@@ -86,4 +86,6 @@ def note_absences(
 
 
 def _absent(unit: UnitOfWork, state: RoundState) -> AbsenceList:
-    return AbsenceList(items=absences(state, notes_of_rounds(unit, state.task, state.round, state.round)))
+    return AbsenceList(
+        items=build_absences(state, load_absence_notes(unit, state.task, state.round, state.round))
+    )

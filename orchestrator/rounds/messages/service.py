@@ -34,12 +34,12 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.messages import rules as admission
 
-_MAX_AT_A_TIME = 100
+_MAX_BATCH_SIZE = 100
 """Messages that are recorded in one transaction."""
 
 
 @dataclass(frozen=True)
-class _Asked:
+class _RelayRequest:
     """A round's message as it was sent, and the context of its request: who sent it, and its correlation."""
 
     call: RoundMessageCall
@@ -64,7 +64,7 @@ class MessageService:
     allowance: GasAllowance
 
     def __post_init__(self) -> None:
-        self._sent: Batcher[_Asked, Intent] = Batcher(self._relay_all, _MAX_AT_A_TIME)
+        self._sent: Batcher[_RelayRequest, Intent] = Batcher(self._relay_all, _MAX_BATCH_SIZE)
         self._last_round: dict[tuple[Block | None, int, int], RoundState] = {}
 
     def relay(self, task: int, round_number: int, call: RoundMessageCall) -> Intent:
@@ -81,71 +81,77 @@ class MessageService:
                 f"the message is not for round {round_number} of task {task}", code="wrong_round"
             )
         return self.signatures.run_verified(
-            lambda accepted: self._relay(_Asked(call, accepted, copy_context()))
+            lambda accepted: self._relay(_RelayRequest(call, accepted, copy_context()))
         )
 
-    def _relay(self, asked: _Asked) -> Intent:
-        if isinstance(asked.call, RelayProposal):
+    def _relay(self, request: _RelayRequest) -> Intent:
+        if isinstance(request.call, RelayProposal):
             # Its adapter is read outside of any unit, and only when all else is right.
             with self.records.read() as unit:
-                (known,) = self._looked_at(unit, [asked])
+                (known,) = self._validate_all(unit, [request])
                 if isinstance(known, Exception):
                     raise known
                 if known is not None:
                     return known
-                task = task_of_unit(unit, asked.call.message.task)
-            self._check_artifacts(task.terms.spec_digest, asked.call)
-        return self._sent.ask(asked)
+                task = task_of_unit(unit, request.call.message.task)
+            self._check_artifacts(task.terms.spec_digest, request.call)
+        return self._sent.ask(request)
 
-    def _relay_all(self, sent: Sequence[_Asked]) -> list[Intent | Exception]:
+    def _relay_all(self, sent: Sequence[_RelayRequest]) -> list[Intent | Exception]:
         """Check and record messages that came in at the same time, in one transaction."""
         with self.records.read() as unit:
-            outcomes = self._looked_at(unit, sent)
+            outcomes = self._validate_all(unit, sent)
             checked_at = unit[ProjectionRepository].last_block()
         if all(outcomes):
             return [outcome for outcome in outcomes if outcome is not None]
         with self.records.write() as unit:
             if unit[ProjectionRepository].last_block() != checked_at:
                 # Again, because the round may have moved since.
-                outcomes = self._looked_at(unit, sent)
-            known = unit[OutboxRepository].by_keys([asked.key for asked in sent])
+                outcomes = self._validate_all(unit, sent)
+            known = unit[OutboxRepository].by_keys([request.key for request in sent])
             return [
-                outcome or asked.context.run(self._record, unit, asked, known)
-                for asked, outcome in zip(sent, outcomes, strict=True)
+                outcome or request.context.run(self._record, unit, request, known)
+                for request, outcome in zip(sent, outcomes, strict=True)
             ]
 
-    def _looked_at(self, unit: UnitOfWork, sent: Sequence[_Asked]) -> list[Intent | Exception | None]:
+    def _validate_all(
+        self, unit: UnitOfWork, sent: Sequence[_RelayRequest]
+    ) -> list[Intent | Exception | None]:
         """For each its intent if it has one, or what is wrong with it; None for what may be recorded."""
-        known = unit[OutboxRepository].by_keys([asked.key for asked in sent])
-        nodes = unit[ProjectionRepository].nodes_of({asked.call.message.node for asked in sent})
+        known = unit[OutboxRepository].by_keys([request.key for request in sent])
+        nodes = unit[ProjectionRepository].nodes_of({request.call.message.node for request in sent})
         outcomes: list[Intent | Exception | None] = []
-        for asked in sent:
-            intent = known.get(asked.key)
+        for request in sent:
+            intent = known.get(request.key)
             try:
-                if intent is not None and _stands_for(intent, asked.call):
+                if intent is not None and _is_duplicate(intent, request.call):
                     outcomes.append(intent)
                 else:
-                    self._check(unit, asked, nodes.get(asked.call.message.node))
+                    self._check(unit, request, nodes.get(request.call.message.node))
                     outcomes.append(None)
             except (errors.OrchestratorError, ProtocolError) as error:
                 outcomes.append(error)
         return outcomes
 
-    def _record(self, unit: UnitOfWork, asked: _Asked, known: dict[str, Intent]) -> Intent | Exception:
+    def _record(
+        self, unit: UnitOfWork, request: _RelayRequest, known: dict[str, Intent]
+    ) -> Intent | Exception:
         """Queue a message in the name of whoever sent it; ``known`` are the unit's own."""
         now_unix_s = self.clock.now_unix_s()
         try:
-            intent = self.allowance.enqueue(unit, known.get(asked.key), asked.key, asked.call, now_unix_s)
+            intent = self.allowance.enqueue(
+                unit, known.get(request.key), request.key, request.call, now_unix_s
+            )
         except errors.Conflict as error:
             return error
         except errors.TooManyRequests as error:
             # Whoever hands in for many nodes waits for a hub that is busy; this is about one node alone.
             return errors.Conflict(str(error))
-        known[asked.key] = intent
+        known[request.key] = intent
         record_change(unit, now_unix_s)
         return intent
 
-    def relay_of_task(self, task: int, call: RelayApproval | RelayRevocation) -> Intent:
+    def relay_approval(self, task: int, call: RelayApproval | RelayRevocation) -> Intent:
         """Record a node's approval or revocation for relay; the same message again gives the same intent.
 
         Raises:
@@ -158,15 +164,15 @@ class MessageService:
             raise errors.Conflict(
                 f"the message is for task {call.message.task}, not for task {task}", code="wrong_round"
             )
-        return self.signatures.run_verified(lambda accepted: self._relay_of_node(call, accepted))
+        return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
-    def relay_of_node(self, node: str, call: RelayRotation) -> Intent:
-        """Record a node's new signing key for relay. Errors as ``relay_of_task``."""
+    def relay_rotation(self, node: str, call: RelayRotation) -> Intent:
+        """Record a node's new signing key for relay. Errors as ``relay_approval``."""
         if call.message.node != node:
             raise errors.Conflict(
                 f"the message is of node {call.message.node}, not of {node}", code="wrong_node"
             )
-        return self.signatures.run_verified(lambda accepted: self._relay_of_node(call, accepted))
+        return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
     def has_signed(self, node: str, digest: str, signature: str) -> bool:
         """Whether the chain would take a signature over a digest as the node's signing key's, now.
@@ -179,11 +185,11 @@ class MessageService:
             state = node_of_unit(unit, node)
         return self.signatures.is_valid(SignatureClaim(state.signer, digest, signature))
 
-    def _relay_of_node(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
+    def _relay_node_message(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
         key = message_key(call)
         with self.records.write() as unit:
             known = unit[OutboxRepository].by_key(key)
-            if known is not None and _stands_for(known, call):
+            if known is not None and _is_duplicate(known, call):
                 return known
             if unit[ProjectionRepository].last_block() is None:
                 raise errors.Unavailable("the worker has not read the chain yet; try again in a moment")
@@ -197,14 +203,14 @@ class MessageService:
                 admission.check_approval(call.message, node, task, last.policy_digest if last else None)
             return self.allowance.enqueue(unit, known, key, call, self.clock.now_unix_s())
 
-    def _check(self, unit: UnitOfWork, asked: _Asked, node: NodeState | None) -> None:
+    def _check(self, unit: UnitOfWork, request: _RelayRequest, node: NodeState | None) -> None:
         # A round is a long document that changes only with a block, and in a phase everybody speaks at once.
-        message = asked.call.message
+        message = request.call.message
         key = unit[ProjectionRepository].last_block(), message.task, message.round
         state = self._last_round.get(key) or round_of_unit(unit, message.task, message.round)
         self._last_round = {key: state}
         domain, now_unix_s = self.deployment.rounds_domain, chain_time_unix_s(unit, self.clock)
-        admission.check_round_message(asked.call, state, node, domain, now_unix_s, asked.accepted)
+        admission.check_round_message(request.call, state, node, domain, now_unix_s, request.accepted)
 
     def _check_artifacts(self, spec_digest: str, call: RelayProposal) -> None:
         manifest = stored_spec(self.artifacts, spec_digest).manifest
@@ -217,6 +223,6 @@ class MessageService:
             ) from error
 
 
-def _stands_for(known: Intent, call: NodeMessageCall | RoundMessageCall) -> bool:
+def _is_duplicate(known: Intent, call: NodeMessageCall | RoundMessageCall) -> bool:
     """Whether the intent is of this very message, and was not refused."""
     return known.call == call and known.status is not IntentStatus.REFUSED

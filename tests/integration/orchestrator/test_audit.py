@@ -319,7 +319,7 @@ def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None
 
 def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
     node = NETWORKS[0].address
-    order = {"name": ANONYMOUS, "role": "operator", "node": node, "lasts_s": 3600}
+    order = {"name": ANONYMOUS, "role": "operator", "node": node, "ttl_s": 3600}
     secret = rig.operator(node).post("/v1/tokens", json=order).json()["secret"]
     approval = {"message": {"task": 7, "node": node}, "signature": "0x"}
     token = {"Authorization": f"Bearer {secret}"}

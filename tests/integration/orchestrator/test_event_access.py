@@ -25,14 +25,17 @@ from tests.support.orchestrator_server import DEADLINE_S, serving
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 HIDDEN = (
-    *(Announcement(kind, node=OTHER) for kind in ("enrolment.received", "sites.declared", "policy.declared")),
+    *(
+        Announcement(kind, node=OTHER)
+        for kind in ("enrolment.received", "sites.reported", "policy.published")
+    ),
     *(
         Announcement(kind, 1, node=OTHER)
-        for kind in ("task.declined", "withdrawal.declared", "round.proposed")
+        for kind in ("task.declined", "withdrawal.reported", "round.proposed")
     ),
     *(Announcement(kind) for kind in ("action.drafted", "webhook.tried", "treasury.claimed", "added.later")),
 )
-VISIBLE = (Announcement("policy.declared", node=NODE), Announcement("round.phase", 1, 1))
+VISIBLE = (Announcement("policy.published", node=NODE), Announcement("round.phase", 1, 1))
 
 
 @pytest.fixture

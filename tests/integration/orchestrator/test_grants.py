@@ -120,7 +120,7 @@ def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
     (number,) = (each["token"] for each in rig.get("/v1/tokens")["items"] if each["name"] == GRANT)
     assert number not in [each["token"] for each in thief.get("/v1/tokens").json()["items"]]
     assert thief.delete(f"/v1/tokens/{number}").status_code == 404
-    order = {"name": GRANT, "role": "operator", "node": node, "lasts_s": 60}
+    order = {"name": GRANT, "role": "operator", "node": node, "ttl_s": 60}
     assert thief.post("/v1/tokens", json=order).status_code == 422
     made = [thief.post("/v1/tokens", json=order | {"name": "more"}).status_code for _ in range(3)]
 

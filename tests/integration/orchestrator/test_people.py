@@ -1,4 +1,4 @@
-"""People, remarks, check numbers, orders of any kind, and the log's search and self-check, by the API."""
+"""People, comments, check numbers, orders of any kind, and the log's search and self-check, by the API."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -90,8 +90,8 @@ def test_a_network_has_one_remark_of_a_kind_and_reads_only_its_own(rig: Rig) -> 
         assert rig.operator(ONE).put(f"/v1/tasks/1/refusals/{ONE}", json={"reason": reason}).is_success
     assert rig.operator(OTHER).put(f"/v1/tasks/1/refusals/{ONE}", json={"reason": "x"}).status_code == 403
     assert rig.admin.put(f"/v1/tasks/1/rounds/1/faults/{ONE}/ruling", json={"reason": "x"}).status_code == 404
-    assert [each["text"] for each in rig.get("/v1/tasks/1/remarks")["items"]] == ["second"]
-    assert rig.operator(OTHER).get("/v1/tasks/1/remarks").json()["items"] == []
+    assert [each["text"] for each in rig.get("/v1/tasks/1/comments")["items"]] == ["second"]
+    assert rig.operator(OTHER).get("/v1/tasks/1/comments").json()["items"] == []
     assert "second" not in rig.operator(OTHER).get("/v1/events/newest?task=1").text
 
 

@@ -7,11 +7,11 @@ from typing import Any, get_args
 
 import pytest
 
-from contracts.api.models import Limit
+from contracts.api.models import CardLimitation
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.models.cards import LIMITS
-from orchestrator.rounds.reports import reports_of
+from orchestrator.rounds.reports import load_reports
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS, task_spec
@@ -141,7 +141,7 @@ def test_a_report_that_is_none_is_shown_as_none(
         state = unit[ProjectionRepository].round(1, 2)
         assert state is not None
     changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))
-    assert {each.report for each in reports_of(changed, {}, rig.artifacts)} == {None}
+    assert {each.report for each in load_reports(changed, {}, rig.artifacts)} == {None}
 
 
 def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
@@ -195,7 +195,7 @@ def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
     assert [step["round"] for step in earlier["lineage"]] == [0, 1]
     assert "reports_missing" in card["limits"]
     assert set(earlier["limits"]) - set(card["limits"]) == {"no_results_by_stratum"}
-    assert set(LIMITS) == set(get_args(Limit))
+    assert set(LIMITS) == set(get_args(CardLimitation))
 
 
 def test_a_card_for_people(rig: Rig) -> None:

@@ -43,8 +43,8 @@ class Hub:
     rig: Rig
     services: Services
 
-    def create_token(self, caller: Principal, lasts_s: int = 86_400) -> Principal:
-        order = TokenOrder(name="made", role=caller.role, node=caller.node, lasts_s=lasts_s)
+    def create_token(self, caller: Principal, ttl_s: int = 86_400) -> Principal:
+        order = TokenOrder(name="made", role=caller.role, node=caller.node, ttl_s=ttl_s)
         return self.authenticate(self.services[TokenService].create(caller, order).secret)
 
     def authenticate(self, secret: str) -> Principal:
@@ -133,7 +133,7 @@ def test_revoking_a_persons_credential_revokes_everything_derived_from_it(hub: H
 
 def test_expiry_rotation_and_signing_out_revoke_nothing_and_do_not_break_the_chain(hub: Hub) -> None:
     root = hub.create_token(ADMIN)
-    short = hub.create_token(root, lasts_s=60)
+    short = hub.create_token(root, ttl_s=60)
     cookie = hub.services[SessionService].open(short)
     lasting = hub.create_token(hub.load_session(cookie))
     hub.services[SessionService].close(cookie)
@@ -146,10 +146,10 @@ def test_expiry_rotation_and_signing_out_revoke_nothing_and_do_not_break_the_cha
 
 
 def test_a_token_that_renews_itself_does_not_accumulate_issuers(hub: Hub) -> None:
-    token = hub.create_token(ADMIN, lasts_s=60)
+    token = hub.create_token(ADMIN, ttl_s=60)
     for _ in range(5):
         hub.rig.clock.unix_s += 40
-        token = hub.create_token(token, lasts_s=60)
+        token = hub.create_token(token, ttl_s=60)
     with hub.rig.records.read() as unit:
         assert len(unit.get_one(TokenRecord, token.token).issuers) <= 2
 
@@ -242,7 +242,7 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
     assert early.get("/v1/nodes").status_code == 200, "a token may be issued before the admission"
     rig.admit_networks()
     by_key = hub.authenticate(sign_in_by_key(rig))
-    held = [by_key, hub.create_token(by_key, lasts_s=3000), hub.onboard(ADMIN, "Olga", NODE)]
+    held = [by_key, hub.create_token(by_key, ttl_s=3000), hub.onboard(ADMIN, "Olga", NODE)]
     asked = challenge(rig)
     assert early.get("/v1/nodes").status_code == 200  # Now in the response cache.
 

@@ -97,7 +97,7 @@ def test_rows_that_must_never_change() -> None:
     writing_for_the_consortium = ("admit_node", "create_task", "pause_task", "cancel_task")
     for operation in writing_for_the_consortium:
         assert permissions.ALLOWED[operation] == ("admin",)
-    for operation in ("propose", "commit", "reveal", "attest", "give_grant", "get_unpublished_artifact"):
+    for operation in ("propose", "commit", "reveal", "attest", "create_grant", "get_unpublished_artifact"):
         assert set(permissions.ALLOWED[operation]) == {"admin", "coordinator"}
     auditors_write = {
         operation
@@ -119,10 +119,10 @@ def test_rows_that_must_never_change() -> None:
     of_networks_alone = {
         "decline_task",
         "explain_fault",
-        "declare_policy",
-        "declare_sites",
-        "declare_egress",
-        "declare_withdrawal",
+        "publish_policy",
+        "report_sites",
+        "report_egress",
+        "report_withdrawal",
     }
     for role in ROLES:
         assert permissions.operations_of(role) - permissions.operations_of("admin") == (

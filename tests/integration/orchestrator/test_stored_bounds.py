@@ -101,7 +101,7 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tokens, "MAX_TOKENS_OF_A_NODE", FEW)
-    operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "lasts_s": 60}
+    operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "ttl_s": 60}
     answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
     assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
     assert operator.post("/v1/tokens", json=body | {"name": tokens.BY_KEY}).status_code == 422
@@ -137,7 +137,7 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
 
 
 def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(evaluations, "MAX_OF_A_ROUND", FEW)
+    monkeypatch.setattr(evaluations, "MAX_EVALUATIONS_PER_ROUND", FEW)
     rig.execute_create_task()
     rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     body = {"digest": sha256_digest(INITIAL_ADAPTER), "records": 10, "correct": 5, "loss_nats": 1.0}
@@ -160,7 +160,7 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_what_is_old_is_forgotten(rig: Rig) -> None:
-    rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "lasts_s": 3600})
+    rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "ttl_s": 3600})
     with rig.records.write() as unit:
         unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
         last = unit[StreamRepository].last_id()

@@ -70,7 +70,7 @@ def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str
 def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> None:
     """Also for a request that had shown it a moment before."""
     tokens = TokenService(rig.records, rig.clock)
-    secret = made(rig.admin, role="admin", lasts_s=600)["secret"]
+    secret = made(rig.admin, role="admin", ttl_s=600)["secret"]
     caller = tokens.authenticate(secret)
     assert caller is not None
     assert caller.token is not None
@@ -92,13 +92,13 @@ def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> 
 
 def test_an_admin_makes_operators_although_it_does_not_do_their_work(rig: Rig) -> None:
     assert made(rig.admin, role="operator", node=NODE)["node"] == NODE
-    narrow = made(rig.admin, role="operator", node=NODE, operations=["declare_sites"])
-    assert narrow["operations"] == ["declare_sites"]
-    assert refusal(rig.admin, role="admin", operations=["declare_sites"])[0] == 422
+    narrow = made(rig.admin, role="operator", node=NODE, operations=["report_sites"])
+    assert narrow["operations"] == ["report_sites"]
+    assert refusal(rig.admin, role="admin", operations=["report_sites"])[0] == 422
 
 
 def test_a_token_ends(rig: Rig) -> None:
-    secret = made(rig.admin, lasts_s=60)["secret"]
+    secret = made(rig.admin, ttl_s=60)["secret"]
     rig.clock.unix_s += 59
     assert status_with(rig, secret) == 200
     rig.clock.unix_s += 1
@@ -106,7 +106,7 @@ def test_a_token_ends(rig: Rig) -> None:
 
 
 def test_a_replaced_token_is_worthless_at_once(rig: Rig) -> None:
-    token = made(rig.admin, lasts_s=1000)
+    token = made(rig.admin, ttl_s=1000)
     rig.clock.unix_s += 500
     again = client_with(rig, token["secret"]).post(f"/v1/tokens/{token['token']}/rotation").json()
     assert again["token"] == token["token"]
@@ -131,13 +131,13 @@ def test_nobody_makes_a_token_with_more_rights_than_their_own(rig: Rig) -> None:
     for role in ("admin", "auditor", "coordinator"):
         assert refusal(operator, role=role) == (403, "not_allowed")
     assert refusal(operator, role="operator", node=OTHER_NODE) == (403, "not_allowed")
-    assert refusal(operator, role="operator", node=NODE, lasts_s=DEFAULT_LIFETIME_S + 60) == (
+    assert refusal(operator, role="operator", node=NODE, ttl_s=DEFAULT_LIFETIME_S + 60) == (
         403,
         "not_allowed",
     )
     for client in (rig.auditor, rig.coordinator):
         assert refusal(client, role="auditor") == (403, "not_allowed")
-    own = made(operator, role="operator", node=NODE, lasts_s=600, operations=["list_tasks"])
+    own = made(operator, role="operator", node=NODE, ttl_s=600, operations=["list_tasks"])
     assert own["node"] == NODE
     assert status_with(rig, own["secret"]) == 200
 
@@ -160,12 +160,12 @@ def test_an_operator_sees_and_touches_its_own_nodes_tokens_only(rig: Rig) -> Non
 
 def test_a_short_token_is_not_turned_into_a_long_one(rig: Rig) -> None:
     """Whoever steals an hour must not get the 90 days of a colleague's token."""
-    short = client_with(rig, made(rig.admin, role="operator", node=NODE, lasts_s=3600)["secret"])
+    short = client_with(rig, made(rig.admin, role="operator", node=NODE, ttl_s=3600)["secret"])
     colleague = made(rig.admin, role="operator", node=NODE)
     answer = short.post(f"/v1/tokens/{colleague['token']}/rotation")
     assert (answer.status_code, answer.json()["code"]) == (403, "not_allowed")
     assert status_with(rig, colleague["secret"]) == 200, "nothing has changed"
-    shorter = made(rig.admin, role="operator", node=NODE, lasts_s=600)
+    shorter = made(rig.admin, role="operator", node=NODE, ttl_s=600)
     assert short.post(f"/v1/tokens/{shorter['token']}/rotation").status_code == 201
     assert status_with(rig, shorter["secret"]) == 401
 
@@ -192,8 +192,8 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
         {"operations": []},
         {"operations": ["admit_node"]},
         {"operations": ["no_such_operation"]},
-        {"lasts_s": LONGEST_LIFETIME_S + 1},
-        {"lasts_s": 0},
+        {"ttl_s": LONGEST_LIFETIME_S + 1},
+        {"ttl_s": 0},
         {"name": "<script>"},
         {"more": 1},
     ],

@@ -1,4 +1,4 @@
-"""From ``collegium models offer`` over a draft at the hub to a hospital's step, on the tiny random Llama."""
+"""From ``collegium models task_template`` over a draft at the hub to a hospital's step, on the tiny random Llama."""
 
 import json
 import random
@@ -31,7 +31,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             [
                 *(
                     "models",
-                    "offer",
+                    "task_template",
                     "folder:llama",
                     "--rank",
                     "2",
@@ -42,12 +42,16 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             ],
         )
         assert done.exit_code == 0, done.output
-        offer = json.loads(done.stdout)["data"]
-        assert (offer["template"], offer["rank"], offer["max_tokens"]) == ("plain", 2, 512)
+        task_template = json.loads(done.stdout)["data"]
+        assert (task_template["template"], task_template["rank"], task_template["max_tokens"]) == (
+            "plain",
+            2,
+            512,
+        )
         draft = {
             "name": "letters",
             "purpose": "Sorts.",
-            "offer": offer["offer"],
+            "task_template": task_template["task_template"],
             "steps": 1,
             "batch_size": 2,
         }
@@ -60,7 +64,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
         }
         terms = rig.post("/v1/drafts", draft)["file"]["action"]["call"]["terms"]
         spec = stored_spec(rig.artifacts, terms["spec_digest"])
-        initial_adapter = rig.artifacts.read(terms["initial_adapter_digest"], offer["adapter_bytes"])
+        initial_adapter = rig.artifacts.read(terms["initial_adapter_digest"], task_template["adapter_bytes"])
 
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))

@@ -344,9 +344,9 @@ def test_the_doctors_find_the_server_and_its_certificate(federation: Federation)
 def test_the_status_says_who_is_connected(federation: Federation) -> None:
     sites = [{"name": "hospital-1"}, {"name": "away"}]
     status = get_network_status(Network.read(federation.network_file("status.json", sites=sites)))
-    assert [site.ailment for site in status.sites] == [None, "not_connected"]
+    assert [site.problem for site in status.sites] == [None, "not_connected"]
     ends = federation.kits["server"].certificate().valid_until
-    assert time.time() < (status.certificate_ends_unix_s or 0) <= ends.timestamp()
+    assert time.time() < (status.certificate_expires_unix_s or 0) <= ends.timestamp()
 
 
 def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:

@@ -40,7 +40,7 @@ from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey
 from orchestrator.webhooks.tables import Delivery
 from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
-from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, offer
+from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, task_template
 from tests.support.dashboard_story import (
     AARE,
     APPEAL_S,
@@ -116,7 +116,7 @@ def test_every_sentence_is_tried_here() -> None:
 
 
 def test_an_empty_hub(story: Story, hub: Hub) -> None:
-    hub.opens("/", "no-network", "troubles", says="It has read nothing yet")
+    hub.opens("/", "no-network", "problems", says="It has read nothing yet")
     story.seat_council()
     hub.opens("/", "no-network", "calm")
     hub.opens("/networks", "networks-none")
@@ -130,7 +130,7 @@ def test_an_empty_hub(story: Story, hub: Hub) -> None:
     hub.opens("/", "no-task", "calm")
     with story.records.write() as unit:
         unit.add(Notice("nodes", "no round is requested"))
-    hub.opens("/", "no-task", "troubles", says="The hub needs care")
+    hub.opens("/", "no-task", "problems", says="The hub needs care")
 
 
 def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) -> None:
@@ -174,7 +174,7 @@ def test_how_a_network_is(story: Story, hub: Hub) -> None:
     declare(hub.services, AARE, "model_missing", days_left=9)
     hub.opens(page, "network-site", says="1 of its 2 hospitals needs attention")
     hub.opens("/networks", "networks", "networks-ailing")
-    hub.opens("/", "resting", "troubles", says="2 things are degraded")
+    hub.opens("/", "resting", "problems", says="2 things are degraded")
     hub.opens("/", "resting", "calm", node=BIRS)
     story.time_unix_s += 3600
     hub.opens(page, "network-silent")
@@ -182,7 +182,7 @@ def test_how_a_network_is(story: Story, hub: Hub) -> None:
 
 def test_a_task_from_its_approvals_to_its_end(story: Story, hub: Hub) -> None:
     story.found(approved=(AARE, CASSARATE), not_before_unix_s=story.time_unix_s + 600, pool=TOKEN)
-    offer(story)
+    task_template(story)
     hub.opens("/tasks/new", "draft")
     hub.opens("/tasks", "tasks-waiting")
     hub.opens("/tasks/1", "task-waiting", says="2 more networks have to take part")
@@ -457,7 +457,7 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
 
 def test_access_and_messages(story: Story, hub: Hub) -> None:
     hub.opens("/settings/access/new", "new-access")
-    hub.sends("/settings/access/new", "secret-token", name="monitoring", role="auditor", lasts_s=90 * DAY_S)
+    hub.sends("/settings/access/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S)
     hub.opens("/settings/access", "access")
     story.time_unix_s += 70 * DAY_S
     hub.opens("/settings/access", "access-ending", says="the access of monitoring ends")

@@ -28,13 +28,13 @@ from orchestrator.events.feed import EventFeed
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.absences.tables import AbsenceNote
-from orchestrator.rounds.comments.service import RemarkService, RemarkText
+from orchestrator.rounds.comments.service import CommentRequest, CommentService
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from tests.browser import pictures
-from tests.support.dashboard_showcase import PAGES, offer, operator_of, tell
+from tests.support.dashboard_showcase import PAGES, operator_of, task_template, tell
 from tests.support.dashboard_story import (
     AARE,
     BIRS,
@@ -173,7 +173,7 @@ def test_who_signs_in_by_a_nodes_key_is_called_by_the_network(showcase: Showcase
 def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
     token = TokenService(showcase.story.records, showcase.story).issue("admin", "a program")
     found = showcase.browser("admin").get("/v1/overview", headers={"authorization": f"Bearer {token}"}).json()
-    kinds = [each["kind"] for each in (*found["decisions"], *found["troubles"])]
+    kinds = [each["kind"] for each in (*found["decisions"], *found["problems"])]
     assert kinds == ["fine", "action", "approvals", "enrolment", "withdrawal", "site", "certificate"]
     assert re.findall(r'<li id="([a-z]+)-', showcase.browser("admin").get("/").text) == kinds[:5]
 
@@ -205,11 +205,11 @@ def test_nothing_from_outside_becomes_markup(story: Story) -> None:
     with story.records.write() as unit:
         for subject in (*NAMES, SPEC.digest):
             unit[NameRepository].set_name(subject, hostile)
-        unit[SpecRepository].note(SPEC.digest, hostile)
+        unit[SpecRepository].upsert(SPEC.digest, hostile)
         unit.add(Notice("disk", hostile))
-    remarks, said = showcase.app.state.services[RemarkService], RemarkText(reason=hostile)
-    remarks.decline(operator_of(BIRS), 2, BIRS, said)
-    remarks.on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
+    comments, said = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
+    comments.decline(operator_of(BIRS), 2, BIRS, said)
+    comments.comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
     pages = [browser.get(path).text for _, browser, path in showcase.pages()]
     assert not any("<i x" in each or "x='\"" in each for each in pages)
     assert sum(hostile in words(each) for each in pages) > 15
@@ -307,18 +307,24 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: Tes
         return answer.text
 
     story.found()
-    offer(story, template := task_spec())
+    task_template(story, template := task_spec())
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         story.artifacts.put(sha256_digest(data), [data])
-    good = {"name": "new", "min_seats": 3, "offer": template.digest, "kind": "choices", "labels": ["a", "b"]}
-    assert "another task has it already" in send("model", good, name=SPEC.name, offer=template.digest)
+    good = {
+        "name": "new",
+        "min_seats": 3,
+        "task_template": template.digest,
+        "kind": "choices",
+        "labels": ["a", "b"],
+    }
+    assert "another task has it already" in send("model", good, name=SPEC.name, task_template=template.digest)
     assert "two are alike" in send("terms", good | {"labels": ["a", "a "]}, "create")
     assert "a round needs more" in send("networks", good)
     assert "a round needs more" in send("networks", good, asked=[AARE])
     assert 'name="step" value="model"' in send("records", good, "back", labels="")
     for step in ("model", "records", "training", "rounds", "networks", "terms"):
         for odd in (5, {"a": [1]}, [None], float("inf"), 10**41):
-            send(step, dict.fromkeys(("name", "kind", "training_s", "offer"), odd), "back")
+            send(step, dict.fromkeys(("name", "kind", "training_s", "task_template"), odd), "back")
     for name in ("asked", "labels", "fault-too_small"):
         assert "no form of a new task" in send("terms", good | {name: 5}, "back")
     assert not re.findall("/council/0x", browser.get("/council").text)

@@ -182,7 +182,7 @@ def _ticket_url(browser: TestClient, token: str) -> str:
     answer = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
     assert answer.status_code == 201
     url: str = answer.json()["url"]
-    assert answer.json()["lasts_s"] == TICKET_S
+    assert answer.json()["ttl_s"] == TICKET_S
     return url
 
 

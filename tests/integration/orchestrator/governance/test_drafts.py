@@ -16,8 +16,8 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Unavailable
 from orchestrator.governance.drafts import service
 from orchestrator.governance.members.tables import Withdrawal
-from orchestrator.governance.members.withdrawals import withdrawals_touching
-from orchestrator.tasks.queries import SpecRepository, TaskHeading
+from orchestrator.governance.members.withdrawals import list_related_withdrawals
+from orchestrator.tasks.queries import SpecRepository, TaskSummary
 from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
@@ -34,13 +34,13 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def offer(rig: Rig, spec: TaskSpec = TEMPLATE) -> Any:
+def task_template(rig: Rig, spec: TaskSpec = TEMPLATE) -> Any:
     rig.put(INITIAL_ADAPTER)
-    return rig.admin.put(f"/v1/offers/{rig.put(spec.canonical_bytes())}")
+    return rig.admin.put(f"/v1/task-templates/{rig.put(spec.canonical_bytes())}")
 
 
 def offered(rig: Rig) -> list[str]:
-    return [each["offer"] for each in rig.get("/v1/offers")["items"]]
+    return [each["task_template"] for each in rig.get("/v1/task-templates")["items"]]
 
 
 def fault_of(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
@@ -52,22 +52,22 @@ def fault_of(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
 
 def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
     rig.admit_networks()
-    asked = sorted(network.address for network in NETWORKS[:3])
+    requested_nodes = sorted(network.address for network in NETWORKS[:3])
     draft = {
         "name": "wards",
         "purpose": "Suggests a ward.",
-        "offer": offer(rig).json()["offer"],
+        "task_template": task_template(rig).json()["task_template"],
         "example_text": "A rash.",
         "example_completion": "Skin.",
-        "asked": [node.lower() for node in asked],
+        "requested_nodes": [node.lower() for node in requested_nodes],
     }
     before = rig.artifacts.usage(), rig.get("/v1/audit")
     preview = rig.post("/v1/drafts/preview", draft)
     assert (rig.artifacts.usage(), rig.get("/v1/audit")) == before
     assert preview["fault"] is None
     assert preview["example"] == [
-        {"text": "A rash.", "is_learnt": False},
-        {"text": "Skin.", "is_learnt": True},
+        {"text": "A rash.", "is_target": False},
+        {"text": "Skin.", "is_target": True},
     ]
 
     action = rig.post("/v1/drafts", draft)
@@ -77,17 +77,21 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
     (task,) = rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
     assert task["terms"] == preview["terms"]
     assert rig.get(f"/v1/artifacts/{task['spec_digest']}") == preview["spec"]
-    assert (task["name"], task["purpose"], task["asked"]) == ("wards", "Suggests a ward.", asked)
+    assert (task["name"], task["purpose"], task["requested_nodes"]) == (
+        "wards",
+        "Suggests a ward.",
+        requested_nodes,
+    )
     assert fault_of(rig, draft) == ("name", "taken")
     assert offered(rig) == [TEMPLATE.digest]
     again = rig.get("/v1/tasks/1/draft")
-    assert (again["name"], again["asked"]) == ("wards-2", asked)
+    assert (again["name"], again["requested_nodes"]) == ("wards-2", requested_nodes)
     assert rig.post("/v1/drafts/preview", again)["fault"] is None
 
 
 def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
     rig.admit_networks()
-    draft = {"name": "wards", "offer": offer(rig).json()["offer"]}
+    draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
     rig.admin.delete(f"/v1/governance-actions/{rig.post('/v1/drafts', draft)['action']}")
     assert rig.post("/v1/drafts", draft | {"steps": 2})["status"] == "waiting"
 
@@ -95,18 +99,21 @@ def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
 def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     rig.turn()
     rig.put(TEMPLATE.canonical_bytes())
-    assert rig.admin.put(f"/v1/offers/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
-    assert fault_of(rig, {"name": "wards", "offer": TEMPLATE.digest}) == ("offer", "unknown")
-    offer(rig)
+    assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
+    assert fault_of(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == ("task_template", "unknown")
+    task_template(rig)
     age(rig, 31)
     assert retention(rig).sweep() == []
-    assert [rig.admin.delete(f"/v1/offers/{TEMPLATE.digest}").status_code for _ in range(2)] == [204, 404]
+    assert [rig.admin.delete(f"/v1/task-templates/{TEMPLATE.digest}").status_code for _ in range(2)] == [
+        204,
+        404,
+    ]
     assert set(retention(rig).sweep()) == {TEMPLATE.digest, TEMPLATE.initial_adapter_digest}
 
 
 def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service, "MAX_OFFERS", 1)
-    assert [offer(rig, spec).status_code for spec in (TEMPLATE, task_spec("more"), TEMPLATE)] == [
+    monkeypatch.setattr(service, "MAX_TASK_TEMPLATES", 1)
+    assert [task_template(rig, spec).status_code for spec in (TEMPLATE, task_spec("more"), TEMPLATE)] == [
         200,
         409,
         200,
@@ -134,9 +141,9 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     with rig.records.read() as unit, statements(rig.records) as sent:
         headings = unit[SpecRepository].headings([TEMPLATE.digest, *(spec.digest for spec in specs)])
     assert list(headings.values()) == [
-        TaskHeading(),
-        TaskHeading("one", "For one."),
-        TaskHeading("two", "For two."),
+        TaskSummary(),
+        TaskSummary("one", "For one."),
+        TaskSummary("two", "For two."),
     ]
     assert len([each for each in sent if "SELECT" in str(each)]) == 1
 
@@ -153,8 +160,8 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
     other = changed(
         TEMPLATE, adapter={"method": "lora", "rank": 1, "alpha": 2, "modules": ["q_proj"], "blocks": [0]}
     )
-    offer(rig, other)
-    assert fault_of(rig, draft | {"start_from": model, "offer": other.digest}) == (
+    task_template(rig, other)
+    assert fault_of(rig, draft | {"start_from": model, "task_template": other.digest}) == (
         "start_from",
         "other_layout",
     )
@@ -184,7 +191,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         unit[ProjectionRepository].save(replace(task, task=3, terms=continued))
         unit.add(Withdrawal(first.proposals[0].node, 2, 1, 1, 0))
     with rig.records.read() as unit:
-        (found,) = withdrawals_touching(unit, task=3)
+        (found,) = list_related_withdrawals(unit, task=3)
     assert [(each.task, each.round) for each in found.models] == [(2, 1), (3, 0)]
     assert (
         read_parent(

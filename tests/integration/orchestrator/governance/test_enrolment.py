@@ -49,7 +49,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 def invite(rig: Rig, network: str = "aurora", **changes: Any) -> str:
     """A new invite's secret."""
     answer = rig.post("/v1/enrolments/invites", {"network": network, "group": 1, **changes})
-    assert answer["expires_unix_s"] == rig.clock.unix_s + changes.get("lasts_s", 72 * 3600)
+    assert answer["expires_unix_s"] == rig.clock.unix_s + changes.get("ttl_s", 72 * 3600)
     return str(answer["secret"])
 
 
@@ -162,7 +162,7 @@ def test_what_does_not_fit_is_refused_and_recorded(rig: Rig) -> None:
 
 
 def test_an_invite_works_once_and_until_it_expires(rig: Rig) -> None:
-    used, late = invite(rig), invite(rig, "borealis", lasts_s=3600)
+    used, late = invite(rig), invite(rig, "borealis", ttl_s=3600)
     assert enrol(rig, statement(used)).status_code == 201
     again = enrol(rig, statement(used, OTHER_KEY))
     assert (again.status_code, again.json()["code"]) == (409, "invite_used")
@@ -239,8 +239,8 @@ def test_only_an_admin_invites_reads_and_decides(rig: Rig) -> None:
     assert rig.admin.get("/v1/enrolments/2").status_code == 404
     for changes in (
         {"group": 0},
-        {"lasts_s": 1},
-        {"lasts_s": 1 << 40},
+        {"ttl_s": 1},
+        {"ttl_s": 1 << 40},
         {"network": ""},
         {"network": "\u00e9"},
     ):

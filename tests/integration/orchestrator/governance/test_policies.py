@@ -16,7 +16,7 @@ from tests.support.orchestrator_rig import NETWORKS
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, POLICY = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/policy"
-TWO_SITES = {"sites": [{"name": "clinic b"}, {"name": "clinic a", "ailment": "stopped"}]}
+TWO_SITES = {"sites": [{"name": "clinic b"}, {"name": "clinic a", "problem": "stopped"}]}
 DOCUMENT = {"min_epsilon": 4, "tasks": ["coding"], "Ä": None}
 
 
@@ -40,7 +40,7 @@ def test_a_network_declares_its_sites_and_replaces_them(rig: Rig) -> None:
     assert declared.status_code == 200, declared.text
     assert [site["name"] for site in declared.json()["sites"]] == ["clinic a", "clinic b"]
     assert rig.get(SITES) == declared.json()
-    put(rig, SITES, {"sites": [{"name": "clinic a", "ailment": "not_connected"}]})
+    put(rig, SITES, {"sites": [{"name": "clinic a", "problem": "not_connected"}]})
     assert [(site["name"], site["state"]) for site in rig.get(SITES)["sites"]] == [
         ("clinic a", "unavailable")
     ]
@@ -129,9 +129,9 @@ def test_what_was_declared_is_in_the_audit_log_and_in_the_stream(rig: Rig) -> No
     put(rig, POLICY, {"document": DOCUMENT})
     rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
     assert [(row["operation"], row["node"], row["role"]) for row in rows] == [
-        ("declare_sites", NODE, "operator"),
-        ("declare_policy", NODE, "operator"),
+        ("report_sites", NODE, "operator"),
+        ("publish_policy", NODE, "operator"),
     ]
     with rig.records.read() as unit:
         kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
-    assert kinds.count("sites.declared") == kinds.count("policy.declared") == 1
+    assert kinds.count("sites.reported") == kinds.count("policy.published") == 1

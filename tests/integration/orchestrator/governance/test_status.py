@@ -10,18 +10,18 @@ import pytest
 from collegium.client.api import Client
 from collegium.client.errors import HubUnavailableError
 from contracts.api.status import (
+    HEARTBEATS,
+    HEARTBEATS_FILE,
     MAX_SITES,
     MAX_SUMMARY_TASKS,
-    NEWS,
-    NEWS_FILE,
     EgressSummary,
     NetworkStatus,
-    SiteNews,
+    SiteHeartbeat,
     SiteStatus,
 )
 from contracts.digests import sha256_digest
 from orchestrator.events.queries import StreamRepository
-from orchestrator.governance.members.status import privacy_spent
+from orchestrator.governance.members.status import load_privacy_spent
 from tests.support.databases import Databases
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import Rig
@@ -74,11 +74,11 @@ def changes(rig: Rig) -> tuple[int, int]:
     rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
     with rig.records.read() as unit:
         kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
-    return len(rows), kinds.count("sites.declared")
+    return len(rows), kinds.count("sites.reported")
 
 
 def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
-    assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_ends_unix_s": None, "sites": []}
+    assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_expires_unix_s": None, "sites": []}
     first_unix_s = rig.clock.unix_s
     declare(rig, NODE, b=summary(1.0), a=None)
     assert changes(rig) == (2, 1)
@@ -87,16 +87,16 @@ def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
     assert changes(rig) == (2, 1)
     assert rig.get(SITES)["last_contact_unix_s"] == first_unix_s + 300
 
-    status = {"sites": [{"name": "a", "ailment": "stopped"}, {"name": "b"}]}
+    status = {"sites": [{"name": "a", "problem": "stopped"}, {"name": "b"}]}
     sites = rig.operator(NODE).put(SITES, json=status).json()["sites"]
     assert [(site["state"], site["since_unix_s"] - first_unix_s) for site in sites] == [
         ("paused", 300),
         ("ready", 0),
     ]
     assert rig.get(EGRESS)["items"] == [], "b shares its summary no more"
-    rig.operator(NODE).put(SITES, json=status | {"certificate_ends_unix_s": 7})
+    rig.operator(NODE).put(SITES, json=status | {"certificate_expires_unix_s": 7})
     assert changes(rig) == (4, 3)
-    assert rig.get(SITES)["certificate_ends_unix_s"] == 7
+    assert rig.get(SITES)["certificate_expires_unix_s"] == 7
 
 
 def test_summaries_are_their_networks_own(rig: Rig) -> None:
@@ -112,8 +112,8 @@ def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
     for sites in (
         [{"name": f"s{number}"} for number in range(MAX_SITES + 1)],
         [{"name": "a"}, {"name": "a"}],
-        [{"name": "a", "ailment": "<script>"}],
-        [{"name": "a", "certificate_ends_unix_s": 1 << 40}],
+        [{"name": "a", "problem": "<script>"}],
+        [{"name": "a", "certificate_expires_unix_s": 1 << 40}],
     ):
         assert operator.put(SITES, json={"sites": sites}).status_code == 422
     many = [task | {"spec_digest": sha256_digest(bytes(number))} for number in range(MAX_SUMMARY_TASKS + 1)]
@@ -128,12 +128,12 @@ def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None
     declare(rig, two, a=summary(1.5), b=summary(None))
     declare(rig, three, a=summary(None), b=summary(9.0, sha256_digest(b"another task")))
     with rig.records.read() as unit:
-        spent = privacy_spent(unit, 1)
-    assert {each.node: (each.noise, each.epsilon, each.sites_declaring, each.sites) for each in spent} == {
+        spent = load_privacy_spent(unit, 1)
+    assert {each.node: (each.noise, each.epsilon, each.sites_reporting, each.sites) for each in spent} == {
         one: ("always", 2.5, 2, 3),
         two: ("sometimes", None, 2, 2),
         three: ("never", None, 1, 2),
-        four: ("not_declared", None, 0, 0),
+        four: ("not_reported", None, 0, 0),
     }
 
 
@@ -162,13 +162,13 @@ class Running:
             self.rig.clock.unix_s += int(POLL_INTERVAL_S)
             self.declarer.run_once()
 
-    def hears(self, *news: SiteNews) -> None:
-        (self.folder / NEWS_FILE).write_bytes(NEWS.dump_json(news))
+    def hears(self, *news: SiteHeartbeat) -> None:
+        (self.folder / HEARTBEATS_FILE).write_bytes(HEARTBEATS.dump_json(news))
         keep_news(self.folder, self.folder / "sites")
         self.sleep(POLL_INTERVAL_S)
 
     def ailments(self) -> list[str | None]:
-        return [site["ailment"] for site in self.rig.get(SITES)["sites"]]
+        return [site["problem"] for site in self.rig.get(SITES)["sites"]]
 
     def _sign_in(self) -> Client:
         if self.is_hub_away:
@@ -186,12 +186,12 @@ def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path
 
     said = EgressSummary.model_validate(summary(1.0))
     node.hears(
-        SiteNews(name="a", ailment="stopped", summary=said, keeps_summary=False),
-        SiteNews(name="b", certificate_ends_unix_s=rig.clock.unix_s + 86_400),
+        SiteHeartbeat(name="a", problem="stopped", summary=said, keeps_summary=False),
+        SiteHeartbeat(name="b", certificate_expires_unix_s=rig.clock.unix_s + 86_400),
     )
-    assert node.ailments() == ["stopped", "certificate_ends"]
-    node.hears(SiteNews(name="a"), SiteNews(name="b"))
-    assert node.ailments() == [None, "certificate_ends"]
+    assert node.ailments() == ["stopped", "certificate_expiring"]
+    node.hears(SiteHeartbeat(name="a"), SiteHeartbeat(name="b"))
+    assert node.ailments() == [None, "certificate_expiring"]
     assert [each["site"] for each in rig.get(EGRESS)["items"]] == ["a"]
 
     before = changes(rig)
@@ -199,8 +199,8 @@ def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path
     assert (changes(rig), node.sign_ins) == (before, 1)
     assert rig.clock.unix_s - rig.get(SITES)["last_contact_unix_s"] <= MAX_REFRESH_INTERVAL_S
 
-    node.seen[1] = SiteStatus(name="b", ailment="not_connected")
-    node.hears(SiteNews(name="a", keeps_summary=False))
+    node.seen[1] = SiteStatus(name="b", problem="not_connected")
+    node.hears(SiteHeartbeat(name="a", keeps_summary=False))
     assert rig.get(EGRESS)["items"] == []
     node.sleep(MAX_REFRESH_INTERVAL_S)
     assert node.ailments() == [None, "not_connected"]

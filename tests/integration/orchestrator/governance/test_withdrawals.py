@@ -19,7 +19,7 @@ from orchestrator.chain.projection.state import (
     TaskState,
 )
 from orchestrator.governance.members import withdrawals
-from orchestrator.governance.members.withdrawals import withdrawals_touching
+from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_terms
@@ -97,9 +97,9 @@ def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None
         unit[ProjectionRepository].save(final(1, 5, model(1, 4), NODE))
     assert places(rig.get("/v1/withdrawals/3")) == [(1, 5)], "the task went on"
     with rig.records.read() as unit:
-        assert [each.id for each in withdrawals_touching(unit, digest=model(2, 1))] == [1, 2]
-        assert [each.id for each in withdrawals_touching(unit, task=4)] == [2]
-        assert withdrawals_touching(unit, digest=model(1, 0)) == []
+        assert [each.id for each in list_related_withdrawals(unit, digest=model(2, 1))] == [1, 2]
+        assert [each.id for each in list_related_withdrawals(unit, task=4)] == [2]
+        assert list_related_withdrawals(unit, digest=model(1, 0)) == []
 
 
 def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) -> None:
@@ -110,7 +110,7 @@ def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) ->
     assert (found["models"], found["published_rounds"]) == ([], [4, 5])
     assert declare(rig, 6).json()["published_rounds"] == []
     assert "4, 5" in format_withdrawal(
-        rig.client_of(NODE).declare_withdrawal(NODE, task=1, first_round=4, records=2)
+        rig.client_of(NODE).report_withdrawal(NODE, task=1, first_round=4, records=2)
     )
 
 
@@ -141,7 +141,7 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
     assert record(remedy="kept", reason="not in use").json()["reason"] == "not in use"
     assert record(remedy="continued", next_task=4).is_success
     with rig.records.read() as unit:
-        (found,) = withdrawals_touching(unit, task=4)
+        (found,) = list_related_withdrawals(unit, task=4)
     assert (found.remedy, found.next_task, found.reason) == ("continued", 4, None)
 
 
@@ -158,5 +158,5 @@ def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> No
     for task, first_round in (("1", "9"), (model(2, 99), model(1, 2)), ("one", "1")):
         with pytest.raises(SetupError):
             resolve_round(hub, task, first_round)
-    words = format_withdrawal(hub.declare_withdrawal(NODE, task=1, first_round=3, records=2))
+    words = format_withdrawal(hub.report_withdrawal(NODE, task=1, first_round=3, records=2))
     assert f"that of round 2: {model(1, 2)}" in words

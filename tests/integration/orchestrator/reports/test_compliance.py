@@ -21,10 +21,10 @@ from contracts.digests import sha256_digest
 from orchestrator.audit import export
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.cli.main import app
-from orchestrator.models.service import model_card, newest_models
+from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
-from orchestrator.reports.compliance.processing_record import processing_record
+from orchestrator.reports.compliance.processing_record import build_processing_record
 from orchestrator.web.deadlines import DeadlineMiddleware
 from tests.integration.orchestrator.test_statements import repeat_first_round
 from tests.support.databases import Databases, statements
@@ -122,10 +122,10 @@ def test_the_record_of_processing_has_what_the_chain_says(rig: Rig) -> None:
         ("attestation", len(played["attestations"]), None),
     ]
     assert (record["ended_unix_s"], record["unnamed_artifact_days"]) == (None, 30)
-    assert "legal_basis" in record["to_fill_in"]
+    assert "legal_basis" in record["missing_fields"]
     options = AppOptions(public_url="https://hub.test", artifact_retention_days=0)
     with rig.records.read() as unit:
-        other = processing_record(unit, rig.artifacts, options, 1)
+        other = build_processing_record(unit, rig.artifacts, options, 1)
     assert (set(other.measures) - set(record["measures"]), other.unnamed_artifact_days) == ({"tls"}, None)
 
 
@@ -143,9 +143,9 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
 
     monkeypatch.setattr(rig.artifacts, "read", counted)
     for most, page in (
-        (4, lambda unit: newest_models(unit, None, (1, 20), 50)),
-        (9, lambda unit: model_card(unit, rig.artifacts, model)),
-        (6, lambda unit: processing_record(unit, rig.artifacts, AppOptions(), 1)),
+        (4, lambda unit: list_newest_models(unit, None, (1, 20), 50)),
+        (9, lambda unit: build_model_card(unit, rig.artifacts, model)),
+        (6, lambda unit: build_processing_record(unit, rig.artifacts, AppOptions(), 1)),
     ):
         files.clear()
         with statements(rig.records) as sent, rig.records.read() as unit:
@@ -159,6 +159,9 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
         assert first is not None
         unit[ProjectionRepository].save(replace(task, task=2), replace(first, task=2, changed_block=0))
     with rig.records.read() as unit:
-        assert [(e.task, e.round) for e in newest_models(unit, None, (1, 2), 5).items] == [(1, 1), (2, 1)]
-        assert [(e.task, e.round) for e in newest_models(unit, 2, None, 5).items] == [(2, 1)]
+        assert [(e.task, e.round) for e in list_newest_models(unit, None, (1, 2), 5).items] == [
+            (1, 1),
+            (2, 1),
+        ]
+        assert [(e.task, e.round) for e in list_newest_models(unit, 2, None, 5).items] == [(2, 1)]
     rig.close()

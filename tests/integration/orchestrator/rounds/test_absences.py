@@ -1,4 +1,4 @@
-"""Who did not take part in a round: the chain says who, the coordinator why, and both in words for people."""
+"""Who did not take part in a round: the chain says who, the coordinator explanation, and both in words for people."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -41,7 +41,7 @@ def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
         "phase": "training",
         "reason": "policy_refused",
         "since_unix_s": SINCE_UNIX_S,
-        "why": "a hospital's own policy does not allow this work",
+        "explanation": "a hospital's own policy does not allow this work",
         "advice": 'The network decides: its operator sees the rule with "collegium node status".',
     }
     assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
@@ -58,7 +58,7 @@ def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
         ([note(outside, "refused")], 403, "not_drawn"),
         ([note(drawn, "refused"), note(drawn, "no_answer")], 422, "invalid_request"),
         ([note(drawn, "whatever the node says")], 422, "invalid_request"),
-        ([note(drawn, "refused") | {"why": "<b>"}], 422, "invalid_request"),
+        ([note(drawn, "refused") | {"explanation": "<b>"}], 422, "invalid_request"),
     ):
         answer = rig.coordinator.put(f"{ABSENCES}/training", json={"items": body})
         assert (answer.status_code, answer.json()["code"]) == (status, code)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from contracts.api.status import NEWS, NEWS_FILE
+from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.local_policies import FLOOR, policy_fields
@@ -65,9 +65,11 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     entries = [row.entry for row in read_rows(folders[1] / "state")]
     left = [part.what for entry in entries if isinstance(entry, EgressEvent) for part in entry.parts]
     assert (len(entries), left) == (2, ["refusal", "summary"])
-    news = {each.name: each for each in NEWS.validate_json((out / NEWS_FILE).read_bytes())}["hospital-2"]
+    news = {each.name: each for each in HEARTBEATS.validate_json((out / HEARTBEATS_FILE).read_bytes())}[
+        "hospital-2"
+    ]
     assert news.summary is not None
-    assert (news.ailment, news.summary.tasks[0].count("refusal")) == ("policy_refused", 1)
+    assert (news.problem, news.summary.tasks[0].count("refusal")) == ("policy_refused", 1)
 
 
 def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(

@@ -14,7 +14,7 @@ import pytest
 
 from collegium.client.api import Client
 from collegium.client.errors import HubRejectedError, HubUnavailableError
-from contracts.api.base import Answer
+from contracts.api.base import ResponseModel
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Approval, Attestation, Commit, Opening, Reveal, Revocation, Rotation
 from tests.support.api_examples import AN_INTENT, DESCRIPTION
@@ -94,22 +94,22 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "list_points": lambda api: list(api.points(task=1, node=NODE)),
     "list_faults": lambda api: list(api.faults(task=1, node=NODE)),
     "list_models": lambda api: list(api.models()),
-    "list_offers": lambda api: list(api.offers()),
-    "put_offer": lambda api: api.offer(DIGEST),
-    "withdraw_offer": lambda api: api.withdraw_offer(DIGEST),
+    "list_task_templates": lambda api: list(api.task_templates()),
+    "put_task_template": lambda api: api.put_task_template(DIGEST),
+    "delete_task_template": lambda api: api.delete_task_template(DIGEST),
     "get_model_comparison": lambda api: api.compare_models(DIGEST, DIGEST),
     "export_evidence": lambda api: api.export_evidence(1, io.BytesIO()),
     "export_audit_log": lambda api: api.export_audit_log(io.BytesIO()),
     "get_model_card": lambda api: api.model_card(DIGEST),
     "put_artifact": lambda api: api.upload_bytes(DIGEST, DATA),
     "list_enrolments": lambda api: list(api.enrolments()),
-    "invite_network": lambda api: api.invite_network("aurora", group=1, lasts_s=3_600),
+    "invite_network": lambda api: api.invite_network("aurora", group=1, ttl_s=3_600),
     "approve_enrolment": lambda api: api.approve_enrolment(1),
     "end_enrolment": lambda api: api.end_enrolment(1),
     "refuse_enrolment": lambda api: api.refuse_enrolment(1, "not the key on paper"),
     "list_tokens": lambda api: list(api.tokens()),
     "get_current_token": lambda api: api.current_token(),
-    "create_token": lambda api: api.create_token("export", "auditor", lasts_s=60, operations=["list_tasks"]),
+    "create_token": lambda api: api.create_token("export", "auditor", ttl_s=60, operations=["list_tasks"]),
     "rotate_token": lambda api: api.rotate_token(1),
     "revoke_token": lambda api: api.revoke_token(1),
     "revoke_current_token": lambda api: api.revoke_token(),
@@ -131,7 +131,7 @@ def test_the_typed_client_sends_and_reads_what_is_described(operation: str) -> N
         answer = CALLS[operation](api)
     assert operation in server.operations
     first = answer[0] if isinstance(answer, list) else answer
-    if isinstance(first, Answer):
+    if isinstance(first, ResponseModel):
         assert first.model_dump(mode="json")
     else:
         assert first is None or isinstance(first, str)
@@ -145,7 +145,7 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
     "check_signature": lambda hub: hub.accepts(NODE, DIGEST, SIGNATURE),
     "get_artifact": lambda hub: hub.spec_bytes(DIGEST),
     "get_artifact_size": lambda hub: hub.has_artifact(DIGEST),
-    "give_grant": lambda hub: hub.grant(1, 2, NODE),
+    "create_grant": lambda hub: hub.grant(1, 2, NODE),
     "propose": lambda hub: hub.propose(OPENING.proposal(DIGEST), SIGNATURE, OPENING),
     "open_proposal": lambda hub: hub.open(OPENING),
     "commit": lambda hub: hub.commit(Commit(**HEADER, commitment=DIGEST), SIGNATURE),

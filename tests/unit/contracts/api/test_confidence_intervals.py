@@ -3,7 +3,7 @@
 import pytest
 
 from contracts.api.comparison import ComparisonResponse
-from contracts.api.confidence_intervals import newcombe, wilson
+from contracts.api.confidence_intervals import newcombe_interval, wilson
 from contracts.api.models import ResultsResponse
 
 
@@ -21,7 +21,7 @@ from contracts.api.models import ResultsResponse
 def test_a_difference_has_the_published_interval(
     second: tuple[int, int], first: tuple[int, int], ends: tuple[float, float]
 ) -> None:
-    assert newcombe(first, second) == pytest.approx(ends, abs=1e-4)
+    assert newcombe_interval(first, second) == pytest.approx(ends, abs=1e-4)
 
 
 def test_an_interval_holds_its_share_at_the_ends() -> None:
@@ -37,8 +37,8 @@ def results(*correct: int, **changes: object) -> ResultsResponse:
 def test_what_is_more_than_chance() -> None:
     found = ComparisonResponse.between([results(2, 7, 10)], [results(name="other"), results(18, 14, 8)])
     assert found.overall is not None
-    assert (found.overall.difference, found.overall.is_beyond_chance) == (pytest.approx(0.35), True)
-    assert [(e.difference, e.is_beyond_chance, e.is_beyond_chance_among_strata) for e in found.strata] == [
+    assert (found.overall.difference, found.overall.is_significant) == (pytest.approx(0.35), True)
+    assert [(e.difference, e.is_significant, e.is_significant_corrected) for e in found.strata] == [
         (0.8, True, True),
         (0.35, True, False),
         (-0.1, False, False),

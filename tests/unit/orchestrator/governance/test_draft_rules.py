@@ -9,12 +9,12 @@ from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from orchestrator.governance.drafts.rules import (
-    InvalidDraft,
-    asked_of,
-    draft_in_form,
-    draft_of,
-    spec_of,
-    terms_of,
+    InvalidDraftError,
+    build_draft,
+    build_spec,
+    build_terms,
+    parse_draft_form,
+    resolve_requested_nodes,
 )
 from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
 from tests.support.task_specs import changed, task_spec
@@ -40,14 +40,14 @@ NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "min_phase_s": 60})
 
 
 def made(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:
-    spec = spec_of(draft, template, template.initial_adapter_digest)
-    terms = terms_of(draft, spec, NO_MONEY, FIRST_BLOCK_UNIX_S)
-    asked_of(draft, GROUPS)
+    spec = build_spec(draft, template, template.initial_adapter_digest)
+    terms = build_terms(draft, spec, NO_MONEY, FIRST_BLOCK_UNIX_S)
+    resolve_requested_nodes(draft, GROUPS)
     return spec, terms
 
 
 def drafted(**fields: Any) -> TaskDraft:
-    return draft_in_form({"name": "wards", "offer": TEMPLATE.digest} | fields)
+    return parse_draft_form({"name": "wards", "task_template": TEMPLATE.digest} | fields)
 
 
 def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() -> None:
@@ -91,13 +91,13 @@ def test_a_forms_texts_are_read() -> None:
         ({"rule": "trimmed_mean", "proposers": 2, "voters": 0}, ("proposers", "too_small", 3)),
         ({"training_s": 59}, ("training_s", "too_small", 60)),
         ({"with_money": True}, ("with_money", "no_treasury", None)),
-        ({"asked": ["0x" + "11" * 20]}, ("asked", "unknown", None)),
-        ({"asked": NODES[1:]}, ("asked", "too_few_groups", 3)),
-        ({"min_seats": 4}, ("asked", "too_few_groups", 4)),
+        ({"requested_nodes": ["0x" + "11" * 20]}, ("requested_nodes", "unknown", None)),
+        ({"requested_nodes": NODES[1:]}, ("requested_nodes", "too_few_groups", 3)),
+        ({"min_seats": 4}, ("requested_nodes", "too_few_groups", 4)),
     ],
 )
 def test_the_first_fault_has_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
-    with pytest.raises(InvalidDraft, match=f"^{fault[0]}: ") as raised:
+    with pytest.raises(InvalidDraftError, match=f"^{fault[0]}: ") as raised:
         made(drafted(**fields))
     assert (raised.value.fault.field, raised.value.fault.code, raised.value.fault.limit) == fault
 
@@ -120,10 +120,10 @@ def test_a_task_drafted_again_differs_only_in_its_name() -> None:
         "purpose": "Sorts.",
     }
     spec, terms = made(drafted(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
-    again, its_terms = made(draft_of(spec, terms, taken={"wards", "wards-2"}), spec)
+    again, its_terms = made(build_draft(spec, terms, taken={"wards", "wards-2"}), spec)
     assert again.model_dump() == spec.model_dump() | {"name": "wards-3"}
     assert its_terms == terms.model_copy(update={"spec_digest": again.digest})
-    assert draft_of(again, terms, taken=()).name == "wards-4"
+    assert build_draft(again, terms, taken=()).name == "wards-4"
 
 
 def test_a_node_shows_the_purpose_and_no_terminal_obeys_it() -> None:

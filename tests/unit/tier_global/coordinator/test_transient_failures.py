@@ -283,7 +283,7 @@ def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) 
 
 def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:
     clock, told = _SetBack(), list[AbsenceNote]()
-    hub = SimpleNamespace(note_absences=lambda _task, _round, _phase, notes: told.extend(notes))
+    hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: told.extend(notes))
     view = SimpleNamespace(
         task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40
     )

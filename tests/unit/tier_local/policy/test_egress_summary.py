@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import rfc8785
 
-from contracts.api.status import SiteNews
+from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from tests.support.local_policies import FLOOR, MANIFEST, NOON_UNIX_S, Hospital, make_tensors
 from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
@@ -62,7 +62,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize(
-    ("error", "ailment"),
+    ("error", "problem"),
     [
         (PolicyRefusalError(Rule.KILL_SWITCH, ""), "stopped"),
         (PolicyRefusalError(Rule.HOURS, ""), "policy_refused"),
@@ -70,10 +70,12 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
         (InvalidInputError("line 3"), "failed"),
     ],
 )
-def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, ailment: str) -> None:
-    assert decode_heartbeat("one", encode_failure(error)).ailment == ailment
+def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, problem: str) -> None:
+    assert decode_heartbeat("one", encode_failure(error)).problem == problem
 
 
-@pytest.mark.parametrize("meta", [{}, {"news": 7}, {"news": "{"}, encode_heartbeat(SiteNews(name="another"))])
+@pytest.mark.parametrize(
+    "meta", [{}, {"news": 7}, {"news": "{"}, encode_heartbeat(SiteHeartbeat(name="another"))]
+)
 def test_a_site_speaks_for_itself_and_nonsense_is_not_heard(meta: dict[str, Any]) -> None:
-    assert decode_heartbeat("one", meta) == SiteNews(name="one")
+    assert decode_heartbeat("one", meta) == SiteHeartbeat(name="one")
