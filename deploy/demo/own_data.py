@@ -27,9 +27,9 @@ from tier_local.data import drafts
 from tier_local.data.check import CheckResult, DataChecker, record_text
 from tier_local.data.columns import parse_column_options
 from tier_local.data.layouts import Layout
+from tier_local.data.model_size import count_parameters
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
-from tier_local.data.sizes import count_parameters
 from tier_local.data.task_files import read_draft
 from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder

@@ -56,8 +56,8 @@ def check(
         # Late: transformers is needed for the tokenizer only, and bad files are refused before.
         do_without_torch()
         from tier_local.data.check import DataChecker, write_split
-        from tier_local.data.findings import build_check_report, format_check_report
-        from tier_local.data.sizes import require_fits_context
+        from tier_local.data.check_report import build_check_report, format_check_report
+        from tier_local.data.model_size import require_fits_context
         from tier_local.training.encoding import load_tokenizer
 
         require_fits_context(spec, folder)

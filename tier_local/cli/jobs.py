@@ -230,7 +230,7 @@ def _init_adapter(options: argparse.Namespace) -> None:
 
 
 def _template(options: argparse.Namespace) -> None:
-    from tier_local.data.templates import build_template_draft
+    from tier_local.data.task_templates import build_template_draft
 
     make_output_folder(options.out)
     draft = options.out / "draft.json"

@@ -64,7 +64,7 @@ def init_adapter(
     as_json: JsonOption = False,
 ) -> None:
     """Complete a draft: the base model's digest, and the adapter that the first round starts from."""
-    from tier_local.data.sizes import estimate_step_cost
+    from tier_local.data.model_size import estimate_step_cost
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners import commands
     from tier_local.training.model_cache import model_path

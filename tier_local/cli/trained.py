@@ -145,8 +145,8 @@ def chat(
         )
         folder = _prepare_base_model(spec, model_cache)
         # Late, as in ``commands.genesis``.
+        from tier_local.evaluation.chat import ChatSession
         from tier_local.evaluation.comparison import BASE, ModelComparison
-        from tier_local.evaluation.conversation import ChatSession
 
         models = ModelComparison(spec, spec.data, folder, tensors, _thread_count(threads))
         names = [BASE, *tensors] if compare or not tensors else list(tensors)

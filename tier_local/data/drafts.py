@@ -21,13 +21,13 @@ from contracts.task.base_model import Source
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
-from tier_local.data.row_files import RowFile
-from tier_local.data.sizes import (
+from tier_local.data.model_size import (
     count_parameters,
     get_context_length,
     select_preset,
     suggest_micro_batch_size,
 )
+from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.training.records import InvalidRecordError
 

@@ -18,7 +18,7 @@ from typing import Any
 from contracts.sanitize import shown
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
-from tier_local.data.options import OptionParser, format_question, infer_option_parser, match_letter
+from tier_local.data.multiple_choice import OptionParser, format_question, infer_option_parser, match_letter
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.training.records import InvalidRecordError, Record, RecordReader

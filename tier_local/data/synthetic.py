@@ -5,7 +5,7 @@ from string import ascii_uppercase
 
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Turn
-from tier_local.data.options import format_question
+from tier_local.data.multiple_choice import format_question
 
 _TEXTS = {
     "system": "You help the doctors of a hospital.",

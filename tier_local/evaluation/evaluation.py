@@ -19,7 +19,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.digests import Digest
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.data.sizes import get_context_length
+from tier_local.data.model_size import get_context_length
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import (
     Metric,

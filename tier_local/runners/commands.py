@@ -32,8 +32,8 @@ from tier_local.report import (
     TrainReport,
 )
 from tier_local.rules import Rule
-from tier_local.runners.federation import run_deployed
 from tier_local.runners.poc import run_poc
+from tier_local.runners.production import run_deployed
 from tier_local.runners.simulator import run_simulated
 from tier_local.training import model_cache as models
 
@@ -76,7 +76,7 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
     # Late: torch is needed to ask PEFT for the adapter's tensors, and bad drafts are refused before.
     import torch
 
-    from tier_local.data.sizes import require_fits_context
+    from tier_local.data.model_size import require_fits_context
     from tier_local.training import adapters
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.language_model import load_model

@@ -29,8 +29,8 @@ from tier_local.provisioning.admin_session import ServerUnavailableError
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.provision import admin_name, provision_locally
 from tier_local.report import PROGRESS_FILE, Progress, Stage
-from tier_local.runners.federation import open_session, run_in_session
 from tier_local.runners.participant import sandboxed_command
+from tier_local.runners.production import open_session, run_in_session
 
 _SERVER_TIMEOUT_S = 60.0
 """How long a server that has just been started may be too busy to answer."""

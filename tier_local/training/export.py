@@ -21,10 +21,10 @@ from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
+from tier_local.training.auto_class import resolve_auto_class
 from tier_local.training.encoding import Encoder, get_chat_template, load_tokenizer
 from tier_local.training.generation import get_stop_token_ids
 from tier_local.training.language_model import load_model_as_stored
-from tier_local.training.loaders import resolve_auto_class
 from tier_local.training.model_card import ModelCard
 from tier_local.training.model_files import copy_licences
 from tier_local.training.records import Message

@@ -19,7 +19,7 @@ import torch
 from contracts.task.base_model import Precision
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training import packing
-from tier_local.training.loaders import resolve_auto_class
+from tier_local.training.auto_class import resolve_auto_class
 from tier_local.training.model_files import CONFIG_FILE
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from contracts.sanitize import printable
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from contracts.task.data import ChoicesData
-from tier_local.training.loaders import AutoClassName
+from tier_local.training.auto_class import AutoClassName
 
 
 @dataclass(frozen=True)

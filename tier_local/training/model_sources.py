@@ -15,7 +15,7 @@ from typing import Any
 
 from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
 from tier_local.errors import InvalidInputError
-from tier_local.training.loaders import resolve_auto_class
+from tier_local.training.auto_class import resolve_auto_class
 from tier_local.training.model_files import (
     CONFIG_FILE,
     INDEX_FILE,
@@ -62,7 +62,7 @@ def require_usable(folder: Path) -> None:
     """
     _require_causal_language_model(folder)
     # Late: torch is needed, and what is no model is refused before.
-    from tier_local.training.trial import validate_model
+    from tier_local.training.model_validation import validate_model
 
     validate_model(folder)
 

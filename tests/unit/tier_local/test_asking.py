@@ -16,7 +16,7 @@ from tests.support.memory import peak_bytes
 from tests.support.task_specs import task_spec
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
-from tier_local.runners import commands, federation
+from tier_local.runners import commands, production
 
 
 class Session:
@@ -50,7 +50,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOpti
     (tmp_path / "network.json").write_text(json.dumps(network))
     (tmp_path / "parent").write_bytes(spec.manifest.encode(tensors))
     session = Session(tmp_path / "parent")
-    monkeypatch.setattr(federation, "open_session", lambda _: contextlib.nullcontext(session))
+    monkeypatch.setattr(production, "open_session", lambda _: contextlib.nullcontext(session))
     return commands.JobOptions(
         spec_file=tmp_path / "task.json",
         network_file=tmp_path / "network.json",

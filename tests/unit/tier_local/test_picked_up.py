@@ -10,7 +10,7 @@ import pytest
 from tier_local.cli import jobs
 from tier_local.job.exchange import OUTCOME_FILE, Outcome
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.runners import commands, federation
+from tier_local.runners import commands, production
 
 
 class Server:
@@ -49,8 +49,8 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
 ) -> None:
     server = Server()
     monkeypatch.setattr("nvflare.fuel.flare_api.flare_api.new_secure_session", lambda *_, **__: server)
-    monkeypatch.setattr(federation, "_submit_token", lambda request: "round-1")
-    monkeypatch.setattr(federation, "_OUTCOME_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(production, "_submit_token", lambda request: "round-1")
+    monkeypatch.setattr(production, "_OUTCOME_TIMEOUT_S", 0.1)
     monkeypatch.setattr(
         Kit,
         "at",
@@ -71,7 +71,7 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
         reply_deadline_unix_s=None,
         write_folder=lambda folder: folder,
     )
-    outcome, _ = federation.run_deployed(request)
+    outcome, _ = production.run_deployed(request)
     assert outcome.records == 7
     assert server.jobs == ["round-1.1", "round-1.2"]
 

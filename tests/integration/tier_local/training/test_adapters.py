@@ -15,7 +15,7 @@ from contracts.errors import InvalidTaskSpec
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora, PrefixTuning
 from contracts.task.base_model import Precision
-from tests.integration.tier_local.training.test_families import FAMILIES, GPT, TINY, TOKENS_BT, model_of
+from tests.integration.tier_local.training.test_architectures import FAMILIES, GPT, TINY, TOKENS_BT, model_of
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.output import handle_errors

@@ -10,7 +10,7 @@ import pytest
 from contracts.task.data import ChatData, ChoicesData
 from tests.unit.tier_local.training.test_encoding import CHATML, NO_SYSTEM, tokenizer_of
 from tier_local.data.check import CheckResult, DataChecker, write_split
-from tier_local.data.findings import build_check_report, format_check_report
+from tier_local.data.check_report import build_check_report, format_check_report
 from tier_local.data.layouts import Layout
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError

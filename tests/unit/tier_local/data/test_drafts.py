@@ -15,13 +15,13 @@ from deploy.demo import random_llama
 from tests.unit.tier_local.training.test_encoding import ANSWER_FIRST, tokenizer_of
 from tier_local.data.drafts import build_draft
 from tier_local.data.layouts import Layout
-from tier_local.data.row_files import RowFile
-from tier_local.data.sizes import (
+from tier_local.data.model_size import (
     count_parameters,
     estimate_step_cost,
     select_preset,
     suggest_micro_batch_size,
 )
+from tier_local.data.row_files import RowFile
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError
 

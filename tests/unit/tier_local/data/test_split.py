@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.task_specs import task_spec
 from tier_local.data.check import CheckResult
-from tier_local.data.findings import build_check_report, format_check_report
+from tier_local.data.check_report import build_check_report, format_check_report
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.split import split_records
 

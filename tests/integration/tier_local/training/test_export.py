@@ -14,7 +14,7 @@ from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTun
 from contracts.task.base_model import BaseModelSpec, FolderSource
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
-from tests.integration.tier_local.training.test_families import TINY
+from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.task_specs import task_spec
 from tests.unit.tier_local.training.test_encoding import tokenizer_of
 from tier_local.errors import InvalidInputError

@@ -7,7 +7,7 @@ from pathlib import Path
 from contracts.task.data import ChatData
 from tier_local.data.check import UNLIMITED_TOKENS
 from tier_local.data.drafts import render_draft
-from tier_local.data.sizes import count_parameters, get_context_length
+from tier_local.data.model_size import count_parameters, get_context_length
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer

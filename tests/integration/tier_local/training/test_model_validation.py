@@ -11,7 +11,7 @@ from transformers import AutoConfig, AutoModelForCausalLM
 
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
-from tests.integration.tier_local.training.test_families import GPT, TINY
+from tests.integration.tier_local.training.test_architectures import GPT, TINY
 from tests.support.local_world import draft
 from tests.unit.tier_local.training.test_encoding import tokenizer_of
 from tier_local.errors import InvalidInputError

@@ -11,7 +11,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedModel
 
 from contracts.task.base_model import PackageSource
 from deploy.demo import random_llama
-from tests.integration.tier_local.training.test_families import TINY
+from tests.integration.tier_local.training.test_architectures import TINY
 from tier_local.training import model_cache
 from tier_local.training.encoding import load_tokenizer
 from tier_local.training.language_model import load_model
