@@ -14,7 +14,7 @@ class Rule(Enum):
 
     POLICY_FILE = "policy_file"
     SITE = "site"
-    APPROVED = "approved"
+    POLICY_CHANGED = "policy_changed"
     KILL_SWITCH = "kill_switch"
     CLOCK = "clock"
     HOURS = "hours"
@@ -31,7 +31,7 @@ class Rule(Enum):
     REPLIES_PER_DAY = "replies_per_day"
     MEMORY = "memory"
     GPU = "gpu"
-    FIGURES = "figures"
+    METRICS = "metrics"
     PRIVACY_BUDGET = "privacy_budget"
     EGRESS_LOG = "egress_log"
     CONSENT = "consent"

@@ -68,7 +68,7 @@ def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> No
     values = {
         "name": name,
         "network": network,
-        "authority": provision.read_ca_fingerprint(layout.network(network) / CA_FOLDER),
+        "ca_fingerprint": provision.read_ca_fingerprint(layout.network(network) / CA_FOLDER),
         "data_folder": layout.data / network / name,
         "model_cache": model_cache,
         "kit": layout.federation(network) / name,
@@ -77,5 +77,5 @@ def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> No
     hospital = init_hospital(file, render_settings(values))
     key = provision.read_request(hospital.request_file).public_key_sha256
     answer, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
-    hospital.answer_file(file).write_bytes(answer)
+    hospital.signed_file(file).write_bytes(answer)
     prepare_kit(hospital, file)

@@ -348,16 +348,16 @@ def withdraw(
             named += [there[number] for number in numbers]
         try:
             with consent.open_ledger(hospital.state_folder) as book:
-                hashes = book.hashes(named)
+                hashes = book.hash_records(named)
                 if not dry_run:
                     book.withdraw(hashes, int(time.time()))
-                found = book.findings(hashes)
+                found = book.find_uses(hashes)
         except PolicyRefusalError as error:
             raise Failure(error.detail, ExitCode.FAILED) from error
     unused = len(hashes.difference(*(each.hashes for each in found)))
     commands = [
-        f"collegium node withdraw --task {each.occasion.task_digest} "
-        f"--round {each.occasion.parent_digest} --records {len(each.hashes)}"
+        f"collegium node withdraw --task {each.round_info.task_digest} "
+        f"--round {each.round_info.parent_digest} --records {len(each.hashes)}"
         for each in consent.first_training_uses(found)
     ]
     facts = {
@@ -365,7 +365,7 @@ def withdraw(
         "records_never_used": unused,
         "is_withdrawn": not dry_run,
         "rounds": [
-            asdict(each.occasion) | {"records": len(each.hashes), "time_unix_s": each.time_unix_s}
+            asdict(each.round_info) | {"records": len(each.hashes), "time_unix_s": each.time_unix_s}
             for each in found
         ],
         "network_commands": commands,
@@ -379,7 +379,7 @@ def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequen
     from tier_local.job.exchange import JOB_KIND_LABELS
 
     for each in found:
-        at, day = each.occasion, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
+        at, day = each.round_info, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
         yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {JOB_KIND_LABELS[at.use]}"
     if found:
         yield "A round counts all records that it could draw from. Aborted rounds have no number here."
@@ -462,7 +462,7 @@ def _request_instructions(hospital: "HospitalSettings", file: Path, key: str) ->
     return [
         f"  Send {hospital.request_file} to your network; it holds no secret.",
         f"  Tell it by telephone the fingerprint of your key: {key}",
-        f"  Put its answer at {hospital.answer_file(file)}",
+        f"  Put its answer at {hospital.signed_file(file)}",
     ]
 
 
@@ -470,5 +470,5 @@ def _request_data(hospital: "HospitalSettings", file: Path, key: str) -> dict[st
     return {
         "request": str(hospital.request_file),
         "fingerprint": key,
-        "answer": str(hospital.answer_file(file)),
+        "answer": str(hospital.signed_file(file)),
     }

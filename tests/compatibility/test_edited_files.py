@@ -23,7 +23,12 @@ from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, default_policy, render_settings
 from tier_local.training import model_cache
 
-HOSPITAL = {"name": "nord", "network": "aurora", "authority": "00" * 32, "data_folder": 'Befunde "Süd"\\'}
+HOSPITAL = {
+    "name": "nord",
+    "network": "aurora",
+    "ca_fingerprint": "00" * 32,
+    "data_folder": 'Befunde "Süd"\\',
+}
 NETWORK = {"name": "Süd", "environment": "production", "admin_kit": "kit", "sites": [{"name": "nord"}]}
 NODE = render_toml(NodeConfig, CONFIG) + "[network]\n" + render_toml(Network, NETWORK)
 DRAFT = REPOSITORY / "deploy/demo/tiny_task.json"

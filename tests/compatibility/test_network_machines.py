@@ -268,7 +268,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     assert "FAILED nord: training and voting: the base model is missing" in said
     assert "fetch-model --at FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
     at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama")
-    assert "ok     small round" in at_site.says("hospital", "doctor")
+    assert "ok     trial round" in at_site.says("hospital", "doctor")
     assert "ok     nord: it would train and vote" in at_node.says(*approve)
 
     # What passes, works.

@@ -166,7 +166,7 @@ def approve(whole: Consortium, network: str) -> None:
             hospital = site(whole, network, number)
             hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
     node.step("node approves", typed="yes\n")
-    assert "small round" in site(whole, network, 1).step("hospital doctor")
+    assert "trial round" in site(whole, network, 1).step("hospital doctor")
 
 
 def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) -> None:

@@ -36,7 +36,7 @@ def any_or_some(choices: Sequence[str]) -> st.SearchStrategy[str | tuple[str, ..
 
 clock_times = st.builds("{:02}:{:02}".format, st.integers(0, 23), st.integers(0, 59))
 windows = st.builds(
-    lambda days, begins, ends: {"days": days, "begins": begins, "ends": ends},
+    lambda days, begins, ends: {"days": days, "start": begins, "end": ends},
     st.lists(st.sampled_from(DAYS), min_size=1, max_size=7),
     clock_times,
     clock_times,
@@ -113,7 +113,7 @@ def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
     if how == "steps":
         steps = fields["work"]["max_steps_per_round"]
         return fields | {"work": fields["work"] | {"max_steps_per_round": max(1, (steps or 100) // 2)}}
-    one = {"days": ["monday"], "begins": "00:00", "ends": "12:00"}
+    one = {"days": ["monday"], "start": "00:00", "end": "12:00"}
     kept = [one] if fields["hours"] is None else fields["hours"]["windows"][:1]
     return fields | {"hours": {"time_zone": "UTC", "windows": kept}}
 
@@ -139,7 +139,7 @@ def test_asking_for_less_is_never_refused_for_more(
 
 def minutes_of(window: dict[str, Any]) -> set[int]:
     """The minutes of a week from Monday 00:00 that a window covers, one by one."""
-    begins, ends = (int(window[at][:2]) * 60 + int(window[at][3:]) for at in ("begins", "ends"))
+    begins, ends = (int(window[at][:2]) * 60 + int(window[at][3:]) for at in ("start", "end"))
     length = (ends - begins) % 1440 or 1440
     return {
         (DAYS.index(day) * 1440 + begins + minute) % (7 * 1440)
@@ -152,7 +152,7 @@ def minutes_of(window: dict[str, Any]) -> set[int]:
 def test_hours_are_the_minutes_that_their_windows_cover(all_of: list[dict[str, Any]], minute: int) -> None:
     hours = AllowedHours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": all_of}))
     moment = (MONDAY + timedelta(minutes=minute)).timestamp()
-    assert hours.permit(moment) is (minute in set().union(*map(minutes_of, all_of)))
+    assert hours.contains(moment) is (minute in set().union(*map(minutes_of, all_of)))
 
 
 @given(st.integers(0, 1000), st.floats(1e-6, 1e30), st.floats(1e-3, 1e3))
@@ -200,7 +200,7 @@ def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, i
             "max_steps_per_day": MAX_STEPS_PER_DAY,
             "max_steps_per_task": None,
         }
-        floor = FLOOR | {"max_epsilon_per_year": BUDGET, "figures": "exact"}
+        floor = FLOOR | {"max_epsilon_per_year": BUDGET, "metrics": "exact"}
         hospital.permit(privacy=floor, work=work)
         hospital.now_unix_s = NOON_UNIX_S
         left: list[bytes] = []
@@ -218,11 +218,11 @@ def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
         guard.admit(hospital.spec)
         if what == "dies before the work":
             return
-        guard.begin(24)
+        guard.begin_work(24)
         if what == "dies before the door":
             return
         adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        answer = guard.release_result(make_tensors(99), SiteResult(adapter=adapter, figures={"records": 24}))
+        answer = guard.release_result(make_tensors(99), SiteResult(adapter=adapter, metrics={"records": 24}))
         if answer.adapter is not None:
             left.append(hospital.spec.manifest.encode(answer.adapter))
     except PolicyRefusalError:
@@ -243,10 +243,10 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
         ]
         assert sum(steps) <= MAX_STEPS_PER_DAY
         releases = [
-            other.entry.release
+            other.entry.privacy_cost
             for other in rows
             if isinstance(other.entry, EgressEvent)
-            and other.entry.release is not None
+            and other.entry.privacy_cost is not None
             and now_unix_s - YEAR_S < other.entry.time_unix_s <= now_unix_s
         ]
         spent = math.fsum(release.mu_squared for release in releases)
@@ -256,7 +256,7 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
         row.entry
         for row in rows
         if isinstance(row.entry, EgressEvent)
-        and row.entry.release is not None
-        and row.entry.release.mu_squared > 0
+        and row.entry.privacy_cost is not None
+        and row.entry.privacy_cost.mu_squared > 0
     ]
     assert len(paid) >= len(set(left))

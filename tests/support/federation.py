@@ -197,7 +197,7 @@ def provision(
         hospital = HospitalSettings(
             name=site,
             network=NETWORK,
-            authority=read_ca_fingerprint(folder / "authority"),
+            ca_fingerprint=read_ca_fingerprint(folder / "authority"),
             data_folder=world.hospital(_number(site)),
             model_cache=world.model_cache,
             policy_file=write_policy(world, site),

@@ -27,7 +27,7 @@ FLOOR = {
     "noise_multiplier": 2.0,
     "delta": 1e-6,
     "max_epsilon_per_year": 20.0,
-    "figures": "withheld",
+    "metrics": "withheld",
 }
 
 

@@ -39,7 +39,7 @@ _CHANGED = (
 
 
 def restore_nvflare(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have all that ``close_gate`` changes changed back when the test is over."""
+    """Have all that ``apply_patches`` changes changed back when the test is over."""
     for holder, name in _CHANGED:
         monkeypatch.setattr(holder, name, getattr(holder, name))
     for name, decomposer in list(fobs._decomposers.items()):

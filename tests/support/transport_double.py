@@ -12,12 +12,12 @@ class TransportDouble:
     def __init__(self) -> None:
         self._offered: dict[str, bytes] = {}
 
-    def offer(self, file: BinaryIO) -> FileReference:
+    def publish(self, file: BinaryIO) -> FileReference:
         """As in ``Wire``."""
         file.seek(0)
         reference = f"R{len(self._offered)}"
         self._offered[reference] = file.read()
-        return FileReference(holder="double", reference=reference)
+        return FileReference(owner_cell="double", reference=reference)
 
     def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """As in ``Wire``."""

@@ -146,7 +146,7 @@ def _format_row(row: "EgressRow") -> str:
     where = f"{row.number}  {stamp}  task {entry.task_digest[:10]}"
     if isinstance(entry, TrainingEvent):
         return f"{where}  began {entry.steps} steps"
-    parts = ", ".join(f"{part.what} of {part.size_bytes} bytes {part.digest}" for part in entry.parts)
-    release = entry.release
+    parts = ", ".join(f"{part.kind} of {part.size_bytes} bytes {part.digest}" for part in entry.payloads)
+    release = entry.privacy_cost
     spent = "" if release is None else f", ε of the year {release.annual_epsilon:.2f} at δ {release.delta:g}"
     return f"{where}  to {entry.recipient}: {parts}{spent}"

@@ -98,13 +98,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             failure = f"the network's server: {error.strerror or type(error).__name__}"
             outcome = Outcome(failure=failure, exit_code=JobFailedError.exit_code)
         beside = results / f"{OUTCOME_FILE}.part"
-        outcome.model_copy(update={"news": tuple(self._news.values())}).write(beside)
+        outcome.model_copy(update={"heartbeats": tuple(self._news.values())}).write(beside)
         beside.replace(results / OUTCOME_FILE)
 
     def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
         spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
         if job.is_dry_run:
-            return Outcome(objections=tuple(self._objections(job, spec)))
+            return Outcome(dry_run_failures=tuple(self._objections(job, spec)))
         work = results / WORK_FOLDER
         work.mkdir()
         usable = _select_replies(job, self._ask(job, spec, inputs, work))

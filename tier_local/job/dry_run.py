@@ -69,11 +69,11 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     guard.limit_gpu()
     try:
-        yield ok("small round", _run_trial_round(site, spec, examples["train"], examples["evaluate"]))
+        yield ok("trial round", _run_trial_round(site, spec, examples["train"], examples["evaluate"]))
     except (MemoryError, RuntimeError) as error:
         if (refusal := to_memory_refusal(error)) is None:
             raise
-        yield failed("small round", f"{refusal.detail}: {refusal}")
+        yield failed("trial round", f"{refusal.detail}: {refusal}")
 
 
 def _run_trial_round(

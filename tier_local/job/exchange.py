@@ -84,7 +84,7 @@ class JobFile(_JsonFile):
 class FileReference(_StrictModel):
     """Where a file can be fetched: in which process of the job, and under which reference there."""
 
-    holder: str
+    owner_cell: str
     reference: str
 
 
@@ -117,7 +117,7 @@ class LossSums(_StrictModel):
     """Records that are in none of the strata's sums, because those would describe too few patients."""
 
     @classmethod
-    def of(cls, sums: StratumSums) -> Self:
+    def from_stratum_sums(cls, sums: StratumSums) -> Self:
         """The same numbers."""
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
@@ -179,7 +179,7 @@ class SiteFile(_JsonFile):
     """Of a site with a kit. The server sees that certificate at every connection."""
 
     @classmethod
-    def at(cls, folder: Path, site: str) -> Self:
+    def load(cls, folder: Path, site: str) -> Self:
         """The site's file in ``folder``.
 
         Raises:
@@ -230,9 +230,9 @@ class Outcome(_JsonFile):
     sites: tuple[SiteName, ...] = ()
     """Those whose answers are in it."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}
-    objections: tuple[DryRunFailure, ...] = ()
+    dry_run_failures: tuple[DryRunFailure, ...] = ()
     """In a rehearsal."""
-    news: tuple[SiteHeartbeat, ...] = ()
+    heartbeats: tuple[SiteHeartbeat, ...] = ()
     """Of those that said anything, also where the job failed."""
 
 

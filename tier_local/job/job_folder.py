@@ -17,7 +17,7 @@ CONTROLLER_CLASS = "tier_local.job.controller.InnerRoundController"
 EXECUTOR_CLASS = "tier_local.job.executor.HospitalExecutor"
 CONFIG_FOLDER = "config"
 TASK_REQUEST_SECONDS = 0.2
-TRAIN_TASK, EVALUATE_TASK = "train", "measure"
+TRAIN_TASK, EVALUATE_TASK = "train", "evaluate"
 
 SITE_CONFIG_FILE = "config_fed_client.json"
 

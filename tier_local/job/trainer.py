@@ -64,7 +64,7 @@ class _ProgressFile:
         self._next_unix_s = 0.0
 
     def __call__(self, done: int, total: int) -> None:
-        self._guard.keep_going()
+        self._guard.check_still_permitted()
         if done < total and time.monotonic() < self._next_unix_s:
             return
         self._next_unix_s = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
@@ -104,7 +104,7 @@ class _SiteJob:
         else:
             encoded = self._encode_records()
             records = encoded.records
-            self._guard.begin(len(records))
+            self._guard.begin_work(len(records))
             if self._assignment.kind == "train":
                 answer = self._train(parent, encoded)
             else:
@@ -124,10 +124,10 @@ class _SiteJob:
         An error or a refusal carries no noise, so it would answer the server's question outside of ε.
         """
         # By lines, so that the steps are counted whatever the records say.
-        self._guard.begin(count_lines(_records_file(self._site, self._assignment)))
+        self._guard.begin_work(count_lines(_records_file(self._site, self._assignment)))
         try:
             encoded = self._encode_records()
-            self._guard.count(len(encoded.records))
+            self._guard.check_record_count(len(encoded.records))
             answer = self._train(parent, encoded)
             assert answer.adapter is not None
             self._spec.manifest.check(answer.adapter)
@@ -141,7 +141,7 @@ class _SiteJob:
             cause = str(to_memory_refusal(error) or redact_error("the work", error))
         else:
             return answer, encoded.records
-        self._guard.note(f"nothing was learnt, and the update is noise alone: {cause}")
+        self._guard.log_locally(f"nothing was learnt, and the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
     def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> SiteResult:
@@ -157,12 +157,16 @@ class _SiteJob:
             trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
             adapter = trained.tensors
             if trained.dropped_examples:
-                self._guard.note(f"{trained.dropped_examples} examples diverged and were left out of steps")
+                self._guard.log_locally(
+                    f"{trained.dropped_examples} examples diverged and were left out of steps"
+                )
         batch_size = self._spec.training.batch_size
         figures = _training_metrics(encoded, trained, batch_size, self._guard.min_group_records())
         figures["on_gpu"] = int(uses_gpu())
         words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
-        self._guard.note(f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}")
+        self._guard.log_locally(
+            f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}"
+        )
         return SiteResult(adapter=adapter, figures=figures)
 
     def _trained_by_others(
@@ -299,16 +303,16 @@ def _encode(
     """
     reasons: list[str] = []
     on_unusable = None if strict else reasons.append
-    records = guard.consented(read_records(_records_file(site, assignment), spec.data, on_unusable))
+    records = guard.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
         # The encoder would report that as "too long".
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
-    encoded = encoder.encode(records, guard.keep_going, on_unusable)
+    encoded = encoder.encode(records, guard.check_still_permitted, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
-        guard.note(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+        guard.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
     if assignment.kind == "train":
-        encoded = encoded.filter(guard.learnable(encoded.completion_lengths))
+        encoded = encoded.filter(guard.trainable_mask(encoded.completion_lengths))
     return encoded
 
 
@@ -321,7 +325,7 @@ def check_records(site: SiteFile, assignment: Assignment, guard: Enforcer) -> "E
     spec = _admit_task(assignment, guard)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
     encoded = _encode(site, assignment, spec, encoder, guard, strict=True)
-    guard.count(len(encoded.examples))
+    guard.check_record_count(len(encoded.examples))
     return encoded
 
 
@@ -330,7 +334,7 @@ def _dry_run(site: SiteFile, assignment: Assignment, guard: Enforcer) -> None:
     spec = _admit_task(assignment, guard)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-    guard.count(count_lines(_records_file(site, assignment)))
+    guard.check_record_count(count_lines(_records_file(site, assignment)))
     guard.log_dry_run()
 
 
@@ -356,7 +360,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], wire: FileTranspo
     if is_failure(said) or not (assignment.is_precheck or assignment.is_dry_run):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
         with suppress(PolicyRefusalError, ValueError):
-            news = news.model_copy(update={"summary": guard.summary(), "keeps_summary": False})
+            news = news.model_copy(update={"summary": guard.export_summary(), "keeps_summary": False})
     return said | encode_heartbeat(news)
 
 

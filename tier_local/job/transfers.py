@@ -32,7 +32,7 @@ _START = "start"
 class FileTransport(Protocol):
     """Files to and from the other processes of a job."""
 
-    def offer(self, file: BinaryIO) -> FileReference:
+    def publish(self, file: BinaryIO) -> FileReference:
         """Let others fetch the file, which is this object's from now on, and does not change any more."""
 
     def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
@@ -53,7 +53,7 @@ def publish_adapter(wire: FileTransport, manifest: Manifest, adapter: Tensors, f
     # Without a name: of a process that is killed nothing stays.
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
     file.writelines(manifest.pieces(adapter))
-    return wire.offer(file)
+    return wire.publish(file)
 
 
 def fetch_adapter(
@@ -82,7 +82,7 @@ class CellTransport:
         self._cell, self._stop, self._request_seconds = cell, stop, request_seconds
         self._offers: list[tuple[ObjectDownloader, BinaryIO]] = []
 
-    def offer(self, file: BinaryIO) -> FileReference:
+    def publish(self, file: BinaryIO) -> FileReference:
         """As in ``FileTransport``."""
         file.flush()
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
@@ -96,7 +96,7 @@ class CellTransport:
         taken = _ChunkConsumer(into, size_bytes)
         try:
             download_object(
-                from_fqcn=offered.holder,
+                from_fqcn=offered.owner_cell,
                 ref_id=offered.reference,
                 per_request_timeout=self._request_seconds,
                 cell=self._cell,

@@ -84,7 +84,7 @@ def apply_patches(kit: Kit) -> None:
 
         def __init__(self, *args: Any, **kwargs: Any) -> None:
             super().__init__(*args, **kwargs)
-            self.unable: set[str] = set()
+            self.failed_site_cells: set[str] = set()
             """Cells of sites that said that they cannot take a job or start it."""
             self.add_incoming_reply_filter(ADMIN_CHANNEL, "*", self.sanitize_admin_reply)
 
@@ -135,7 +135,7 @@ def apply_patches(kit: Kit) -> None:
             body = vars(said).get("body")
             if str(body).startswith(ERROR_MSG_PREFIX):
                 # The mark of a job that cannot start; the scheduler looks at it in NVFlare's stead.
-                self.unable.add(answer.get_header(MessageHeaderKey.ORIGIN))
+                self.failed_site_cells.add(answer.get_header(MessageHeaderKey.ORIGIN))
             if said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
                 # It is kept with the job, which NVFlare reads each second.
                 body = str(body)[:_MAX_REASON_CHARACTERS]

@@ -47,7 +47,7 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
             for site, wanted in resource_reqs.items()
             if (client := engine.get_client_from_name(site)) is not None
         }
-        engine.server.cell.core_cell.unable.clear()
+        engine.server.cell.core_cell.failed_site_cells.clear()
         replies = admin_server.send_requests(requests, fl_ctx, timeout_secs=admin_server.timeout)
         return {reply.client_name: _parse_resource_reply(reply.reply) for reply in replies}
 
@@ -97,7 +97,7 @@ def _tolerate_site_failures(job_id: str, fl_ctx: FLContext) -> None:
     engine = fl_ctx.get_engine()
     job, runner = _get_job(job_id, engine), engine.job_runner
     sites = _job_sites(job)
-    if len(sites - engine.server.cell.core_cell.unable) < job.min_sites:
+    if len(sites - engine.server.cell.core_cell.failed_site_cells) < job.min_sites:
         runner.fail_run(job_id, ProcessExitCode.EXCEPTION, fl_ctx)
     elif job.min_sites < len(sites):
         for site in sites:

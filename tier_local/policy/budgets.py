@@ -36,10 +36,10 @@ def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
 def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
     """What the departures of the last 365 days cost in privacy."""
     return math.fsum(
-        row.entry.release.mu_squared
+        row.entry.privacy_cost.mu_squared
         for row in rows
         if isinstance(row.entry, EgressEvent)
-        and row.entry.release is not None
+        and row.entry.privacy_cost is not None
         and row.entry.time_unix_s > now_unix_s - YEAR_S
     )
 
@@ -48,7 +48,7 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
     """Whether an update of this parent was paid for before, so that its bytes may come again for nothing."""
     return any(
         isinstance(row.entry, EgressEvent)
-        and row.entry.release is not None
+        and row.entry.privacy_cost is not None
         and (row.entry.task_digest, row.entry.parent_digest) == (task_digest, parent_digest)
         for row in rows
     )
@@ -57,7 +57,9 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
 def was_charged(rows: Sequence[EgressRow], part: Payload) -> bool:
     """Whether the very same bytes left before, as the noised update that they are."""
     return any(
-        isinstance(row.entry, EgressEvent) and row.entry.release is not None and part in row.entry.parts
+        isinstance(row.entry, EgressEvent)
+        and row.entry.privacy_cost is not None
+        and part in row.entry.payloads
         for row in rows
     )
 

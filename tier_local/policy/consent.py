@@ -57,7 +57,7 @@ class RoundInfo:
 class RecordUse:
     """Those of the records that were asked about which went into a round."""
 
-    occasion: RoundInfo
+    round_info: RoundInfo
     hashes: frozenset[bytes]
     time_unix_s: int
 
@@ -68,24 +68,24 @@ class ConsentLedger:
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
 
-    def hashes(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
+    def hash_records(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
         """What the book knows records by."""
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """The others, in their order."""
-        gone = self.withdrawn()
+        gone = self.withdrawn_hashes()
         return [record for record in records if self._hash(record.messages) not in gone] if gone else records
 
-    def note(self, occasion: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
+    def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Write that these records went into a round. Raises Refused where one was withdrawn."""
-        hashes = self.hashes(record.messages for record in records)
-        if hashes & self.withdrawn():
+        hashes = self.hash_records(record.messages for record in records)
+        if hashes & self.withdrawn_hashes():
             raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while they were worked with")
         joined = b"".join(sorted(hashes))
         digest = hashlib.sha256(joined).digest()
         self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
-        row = (*astuple(occasion), digest, now_unix_s)
+        row = (*astuple(round_info), digest, now_unix_s)
         self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
@@ -93,19 +93,21 @@ class ConsentLedger:
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
-    def findings(self, hashes: set[bytes]) -> list[RecordUse]:
+    def find_uses(self, hashes: set[bytes]) -> list[RecordUse]:
         """The rounds that any of these records went into, oldest first."""
         among = {
             digest: frozenset(hashes.intersection(_split_hashes(joined)))
             for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
         }
         return [
-            RecordUse(RoundInfo(*occasion), among[digest], time_unix_s)
-            for *occasion, digest, time_unix_s in self._database.execute("SELECT * FROM uses ORDER BY rowid")
+            RecordUse(RoundInfo(*round_info), among[digest], time_unix_s)
+            for *round_info, digest, time_unix_s in self._database.execute(
+                "SELECT * FROM uses ORDER BY rowid"
+            )
             if among[digest]
         ]
 
-    def withdrawn(self) -> set[bytes]:
+    def withdrawn_hashes(self) -> set[bytes]:
         """The hashes of all records that were withdrawn."""
         return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
 
@@ -133,9 +135,9 @@ def first_training_uses(found: Iterable[RecordUse]) -> list[RecordUse]:
     """For each task the first round that trained on any of the records, with all that the task trained on."""
     first: dict[str, RecordUse] = {}
     for each in found:
-        if each.occasion.use == "train":
-            known = first.get(each.occasion.task_digest, each)
-            first[each.occasion.task_digest] = replace(known, hashes=known.hashes | each.hashes)
+        if each.round_info.use == "train":
+            known = first.get(each.round_info.task_digest, each)
+            first[each.round_info.task_digest] = replace(known, hashes=known.hashes | each.hashes)
     return list(first.values())
 
 

@@ -51,7 +51,7 @@ def _describe_hours(policy: Policy) -> Iterator[str]:
         return
     for window in policy.hours.windows:
         days = ", ".join(window.days)
-        yield f"hours: {window.begins} to {window.ends} ({policy.hours.time_zone}), beginning on {days}"
+        yield f"hours: {window.start} to {window.end} ({policy.hours.time_zone}), beginning on {days}"
 
 
 def _describe_privacy(floor: PrivacySettings | None) -> Iterator[str]:
@@ -68,7 +68,7 @@ def _describe_privacy(floor: PrivacySettings | None) -> Iterator[str]:
     yield f"privacy: ε at most {floor.max_epsilon_per_year:g} in 365 days: {departures} departures"
     exact = "leave without noise, and ε does not speak of them"
     withheld = "stay, and evaluations are refused"
-    yield f"privacy: counts and losses {exact if floor.figures == 'exact' else withheld}"
+    yield f"privacy: counts and losses {exact if floor.metrics == 'exact' else withheld}"
 
 
 def max_updates_per_year(floor: PrivacySettings) -> int:

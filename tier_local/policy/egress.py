@@ -60,7 +60,7 @@ class Payload(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    what: Literal["adapter", "figures", "sums", "dry_run", "refusal", "failure", "summary"]
+    kind: Literal["adapter", "metrics", "loss_sums", "dry_run", "refusal", "failure", "summary"]
     size_bytes: _Count
     digest: Digest
 
@@ -82,17 +82,17 @@ class PrivacyCost(BaseModel):
 class TrainingEvent(_Entry):
     """Training that was begun."""
 
-    kind: Literal["work"] = "work"
+    kind: Literal["training"] = "training"
     steps: Annotated[int, Field(ge=1, le=MAX_EXACT)]
 
 
 class EgressEvent(_Entry):
     """Bytes that left, or were about to when the process died."""
 
-    kind: Literal["departure"] = "departure"
+    kind: Literal["egress"] = "egress"
     recipient: Annotated[str, Field(min_length=1, max_length=200)]
-    parts: Annotated[tuple[Payload, ...], Field(min_length=1, max_length=8, strict=False)]
-    release: PrivacyCost | None = None
+    payloads: Annotated[tuple[Payload, ...], Field(min_length=1, max_length=8, strict=False)]
+    privacy_cost: PrivacyCost | None = None
     """None where the policy sets no privacy floor, and for what is no adapter."""
     depends_on_records: bool = False
     """Whether the records were opened for this reply; such replies count against the policy's limit."""

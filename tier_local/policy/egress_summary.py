@@ -23,8 +23,8 @@ from tier_local.policy.schema import PrivacySettings
 
 _KINDS: Mapping[str, DepartureKind] = {
     "adapter": "update",
-    "figures": "figures",
-    "sums": "scores",
+    "metrics": "figures",
+    "loss_sums": "scores",
     "refusal": "refusal",
     "failure": "failure",
 }
@@ -40,7 +40,7 @@ def summarize_egress(
         if (
             isinstance(row.entry, EgressEvent)
             and row.entry.task_digest != ZERO_DIGEST
-            and any(part.what in _KINDS for part in row.entry.parts)
+            and any(part.kind in _KINDS for part in row.entry.payloads)
         ):
             of_tasks.setdefault(row.entry.task_digest, []).append(row.entry)
     # Those with updates stay longest: a server could else push them out with tasks that are refused.
@@ -56,7 +56,7 @@ def summarize_egress(
 def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgress:
     departures = []
     for what, kind in _KINDS.items():
-        left = [(entry, part) for entry in newest_first for part in entry.parts if part.what == what]
+        left = [(entry, part) for entry in newest_first for part in entry.payloads if part.kind == what]
         if left:
             departures.append(
                 EgressTotals(
@@ -64,7 +64,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
                     count=len(left),
                     size_bytes=sum(part.size_bytes for _, part in left),
                     last_unix_s=left[0][0].time_unix_s,
-                    with_noise=sum(kind == "update" and entry.release is not None for entry, _ in left),
+                    with_noise=sum(kind == "update" and entry.privacy_cost is not None for entry, _ in left),
                 )
             )
     return TaskEgress(
@@ -73,13 +73,13 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
 
 
 def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:
-    return [entry for entry in entries if any(part.what == "adapter" for part in entry.parts)]
+    return [entry for entry in entries if any(part.kind == "adapter" for part in entry.payloads)]
 
 
 def _total_privacy_cost(newest_first: Sequence[EgressEvent]) -> Privacy | None:
     """None where one update left without noise: no ε holds for them together then."""
     updates = _update_events(newest_first)
-    releases = [entry.release for entry in updates if entry.release is not None]
+    releases = [entry.privacy_cost for entry in updates if entry.privacy_cost is not None]
     if not releases or len(releases) < len(updates):
         return None
     delta = releases[0].delta

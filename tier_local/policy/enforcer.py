@@ -89,10 +89,10 @@ class Enforcer(Protocol):
     def admit(self, spec: TaskSpec) -> None:
         """Before anything of the hospital's is opened."""
 
-    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+    def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """The records that were not withdrawn."""
 
-    def count(self, records: int) -> None:
+    def check_record_count(self, records: int) -> None:
         """With the records counted, when nothing is to be done with them yet."""
 
     def log_dry_run(self) -> None:
@@ -107,22 +107,22 @@ class Enforcer(Protocol):
     def withholds_metrics(self) -> bool:
         """Return whether the policy lets nothing about the records leave without noise."""
 
-    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+    def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Which records may be trained on, by how many tokens the model would learn to say of each."""
 
-    def begin(self, records: int) -> None:
+    def begin_work(self, records: int) -> None:
         """With the records counted, before the work on them begins."""
 
     def limit_gpu(self) -> None:
         """Once torch is there, before it takes a GPU."""
 
-    def keep_going(self) -> None:
+    def check_still_permitted(self) -> None:
         """Between steps."""
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         """With the records that an answer was made of, before it is let out."""
 
-    def summary(self) -> EgressSummary | None:
+    def export_summary(self) -> EgressSummary | None:
         """The egress log in short, if the policy shares it; it is in that log when this returns."""
 
     def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
@@ -131,7 +131,7 @@ class Enforcer(Protocol):
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """What may be said of an error."""
 
-    def note(self, words: str) -> None:
+    def log_locally(self, words: str) -> None:
         """A line for the hospital's own log."""
 
 
@@ -141,10 +141,10 @@ class AllowAllEnforcer:
     def admit(self, spec: TaskSpec) -> None:
         pass
 
-    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+    def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         return records
 
-    def count(self, records: int) -> None:
+    def check_record_count(self, records: int) -> None:
         pass
 
     def log_dry_run(self) -> None:
@@ -159,22 +159,22 @@ class AllowAllEnforcer:
     def withholds_metrics(self) -> bool:
         return False
 
-    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+    def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         return [True] * len(completion_lengths)
 
-    def begin(self, records: int) -> None:
+    def begin_work(self, records: int) -> None:
         pass
 
     def limit_gpu(self) -> None:
         pass
 
-    def keep_going(self) -> None:
+    def check_still_permitted(self) -> None:
         pass
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         pass
 
-    def summary(self) -> EgressSummary | None:
+    def export_summary(self) -> EgressSummary | None:
         return None
 
     def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
@@ -183,7 +183,7 @@ class AllowAllEnforcer:
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         return error
 
-    def note(self, words: str) -> None:
+    def log_locally(self, words: str) -> None:
         pass
 
 
@@ -233,13 +233,13 @@ class PolicyEnforcer:
                     self._release(policy.privacy, log, now_unix_s, is_paid=False)
         resources.limit_memory(policy.resources)
 
-    def consented(self, records: Sequence[Record]) -> Sequence[Record]:
+    def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         self._has_read_records = True
         with consent.open_ledger(self._state_folder) as book:
-            self._withdrawn = book.withdrawn()
+            self._withdrawn = book.withdrawn_hashes()
             return book.without_withdrawn(records)
 
-    def count(self, records: int) -> None:
+    def check_record_count(self, records: int) -> None:
         self._has_read_records = True
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._errand.use == "train", records)
@@ -255,7 +255,9 @@ class PolicyEnforcer:
         min_records = self.min_group_records()
         with consent.open_ledger(self._state_folder) as book:
             selected = vote_groups.select_records(book, records, self._admitted().data, min_records)
-        self.note(f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group")
+        self.log_locally(
+            f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group"
+        )
         return selected
 
     def min_group_records(self) -> int:
@@ -264,11 +266,11 @@ class PolicyEnforcer:
     def withholds_metrics(self) -> bool:
         return self._permitting_policy(self._admitted()).withholds_metrics
 
-    def learnable(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+    def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         most = self._permitting_policy(self._admitted()).max_completion_tokens
         return [most is None or tokens <= most for tokens in completion_lengths]
 
-    def begin(self, records: int) -> None:
+    def begin_work(self, records: int) -> None:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._records, self._has_read_records = records, True
@@ -291,7 +293,7 @@ class PolicyEnforcer:
     def limit_gpu(self) -> None:
         resources.limit_gpu(read_policy(self._policy_file).resources)
 
-    def keep_going(self) -> None:
+    def check_still_permitted(self) -> None:
         if time.monotonic() < self._next_check_s:
             return
         self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
@@ -301,9 +303,9 @@ class PolicyEnforcer:
         spec, errand = self._admitted(), self._errand
         occasion = consent.RoundInfo(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
         with consent.open_ledger(self._state_folder) as book:
-            book.note(occasion, records, int(self._now_unix_s()))
+            book.log_use(occasion, records, int(self._now_unix_s()))
 
-    def summary(self) -> EgressSummary | None:
+    def export_summary(self) -> EgressSummary | None:
         policy = read_policy(self._policy_file)
         if not policy.share_egress_summary:
             return None
@@ -371,7 +373,7 @@ class PolicyEnforcer:
             return refused
         return said
 
-    def note(self, words: str) -> None:
+    def log_locally(self, words: str) -> None:
         _append_site_log(self._state_folder, words)
 
     def _admitted(self) -> TaskSpec:
@@ -465,7 +467,7 @@ class PolicyEnforcer:
             recipient=self._errand.recipient,
             parts=parts,
             release=release,
-            depends_on_records=self._has_read_records and parts[0].what != "summary",
+            depends_on_records=self._has_read_records and parts[0].kind != "summary",
         )
 
 
@@ -535,11 +537,13 @@ def _build_payloads(spec: TaskSpec, answer: SiteResult) -> list[Payload]:
         for piece in spec.manifest.pieces(answer.adapter):
             hashed.update(piece)
         size_bytes, digest = spec.manifest.file_bytes, digest_text(hashed.digest())
-        parts.append(Payload(what="adapter", size_bytes=size_bytes, digest=digest))
+        parts.append(Payload(kind="adapter", size_bytes=size_bytes, digest=digest))
     if answer.figures:
-        parts.append(_json_payload("figures", {name: repr(value) for name, value in answer.figures.items()}))
+        parts.append(_json_payload("metrics", {name: repr(value) for name, value in answer.figures.items()}))
     if answer.sums:
-        parts.append(_json_payload("sums", {name: _sums_as_text(sums) for name, sums in answer.sums.items()}))
+        parts.append(
+            _json_payload("loss_sums", {name: _sums_as_text(sums) for name, sums in answer.sums.items()})
+        )
     return parts
 
 
@@ -552,9 +556,9 @@ def _sums_as_text(sums: StratumSums) -> dict[str, list[str]]:
     }
 
 
-def _json_payload(what: Any, body: dict[str, Any]) -> Payload:
+def _json_payload(kind: Any, body: dict[str, Any]) -> Payload:
     data = rfc8785.dumps(body)
-    return Payload(what=what, size_bytes=len(data), digest=sha256_digest(data))
+    return Payload(kind=kind, size_bytes=len(data), digest=sha256_digest(data))
 
 
 def strip_error_details(error: InnerRoundError) -> InnerRoundError:

@@ -110,8 +110,8 @@ class TimeWindow(_PolicyModel):
 
     days: Annotated[tuple[Day, ...], Field(min_length=1, max_length=7)]
     """The days on which the window begins."""
-    begins: ClockTime
-    ends: ClockTime
+    start: ClockTime
+    end: ClockTime
 
 
 class AllowedHours(_PolicyModel):
@@ -120,7 +120,7 @@ class AllowedHours(_PolicyModel):
     time_zone: Annotated[str, StringConstraints(max_length=100), AfterValidator(_validate_time_zone)]
     windows: Annotated[tuple[TimeWindow, ...], Field(min_length=1, max_length=50)]
 
-    def permit(self, now_unix_s: float) -> bool:
+    def contains(self, now_unix_s: float) -> bool:
         """Whether a moment lies in a window."""
         here = datetime.fromtimestamp(now_unix_s, tz=UTC).astimezone(ZoneInfo(self.time_zone))
         today, yesterday = _DAYS[here.weekday()], _DAYS[(here - timedelta(days=1)).weekday()]
@@ -136,7 +136,7 @@ class PrivacySettings(_PolicyModel):
     delta: Annotated[float, Field(ge=1e-15, le=0.01)]
     max_epsilon_per_year: Annotated[float, Field(gt=0, le=1000)]
     """A year is any 365 days."""
-    figures: Literal["exact", "withheld"]
+    metrics: Literal["exact", "withheld"]
     """Counts and losses carry no noise: ``withheld`` keeps them in, and with them every evaluation."""
 
 
@@ -215,7 +215,7 @@ class WorkRequest:
     """None where it is not known yet: a policy's folders are not compared then."""
 
     @classmethod
-    def of(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
+    def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
         """What a task's job wants."""
         trains = use == "train"
         return cls(
@@ -239,7 +239,7 @@ class Refusal:
 
 def find_refusals(policy: Policy, wish: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
     """Every rule that forbids the wish, by the policy's text and the time alone."""
-    if policy.hours is not None and not policy.hours.permit(now_unix_s):
+    if policy.hours is not None and not policy.hours.contains(now_unix_s):
         yield Refusal(Rule.HOURS, f"no window of hours is open ({policy.hours.time_zone})")
     if not policy.approves(wish.task_digest):
         yield Refusal(
@@ -299,7 +299,7 @@ def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
 
 
 def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> bool:
-    begins, ends = time.fromisoformat(window.begins), time.fromisoformat(window.ends)
+    begins, ends = time.fromisoformat(window.start), time.fromisoformat(window.end)
     if begins < ends:
         return today in window.days and begins <= moment < ends
     return (today in window.days and moment >= begins) or (yesterday in window.days and moment < ends)

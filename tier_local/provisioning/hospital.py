@@ -37,7 +37,7 @@ class HospitalSettings(BaseModel):
     """The hospital's name in its network. It stands in its certificate, so it cannot be changed later."""
     network: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
-    authority: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
+    ca_fingerprint: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
     """The fingerprint of the network's authority, as the network told it by telephone. An answer of any other
     authority is refused."""
     data_folder: Path
@@ -71,7 +71,7 @@ class HospitalSettings(BaseModel):
         """Whether the network's answer has been taken."""
         return (self.kit / "startup").exists()
 
-    def answer_file(self, settings_file: Path) -> Path:
+    def signed_file(self, settings_file: Path) -> Path:
         """Where the network's answer is looked for."""
         return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
 
@@ -163,10 +163,10 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     Raises:
         InvalidInputError: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
     """
-    answer = hospital.answer_file(settings_file)
+    answer = hospital.signed_file(settings_file)
     if answer.exists():
         try:
-            provision.install_kit(hospital.request_file.parent, answer, hospital.authority, hospital.kit)
+            provision.install_kit(hospital.request_file.parent, answer, hospital.ca_fingerprint, hospital.kit)
         except InvalidInputError as error:
             raise InvalidInputError(
                 f"{answer} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
@@ -210,5 +210,5 @@ def missing_certificate_message(hospital: HospitalSettings, settings_file: Path)
     """What to do while the network has not answered."""
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
-        f"and put its answer at {hospital.answer_file(settings_file)}"
+        f"and put its answer at {hospital.signed_file(settings_file)}"
     )

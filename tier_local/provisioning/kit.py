@@ -83,7 +83,7 @@ _CERTIFICATE = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "client"
 class Certificate:
     """What matters of a certificate."""
 
-    holder: str
+    common_name: str
     organization: str
     valid_from: datetime
     valid_until: datetime
@@ -106,7 +106,7 @@ class Certificate:
             return str(values[0].value) if values else ""
 
         return cls(
-            holder=subject(NameOID.COMMON_NAME),
+            common_name=subject(NameOID.COMMON_NAME),
             organization=subject(NameOID.ORGANIZATION_NAME),
             valid_from=found.not_valid_before_utc,
             valid_until=found.not_valid_after_utc,
@@ -135,7 +135,7 @@ class Kit:
     name: str
 
     @classmethod
-    def at(cls, folder: Path) -> "Kit":
+    def load(cls, folder: Path) -> "Kit":
         """The kit in ``folder``; its holder's name is the one in the certificate.
 
         Raises:
@@ -147,7 +147,7 @@ class Kit:
         if role is None:
             raise InvalidInputError(f"{folder} is no startup kit; `collegium node init` makes a network's")
         kit = cls(folder.resolve(), role, "")
-        return replace(kit, name=kit.certificate().holder)
+        return replace(kit, name=kit.certificate().common_name)
 
     def certificate(self) -> Certificate:
         """The holder's certificate.
@@ -221,7 +221,7 @@ class Kit:
                 f"kit {self.folder}: {self.startup_file_name} does not name the server"
             ) from error
 
-    def set_up(self) -> None:
+    def write_local_config(self) -> None:
         """Write what this kit's holder allows: no code of others, only the classes of this package."""
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
         _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
@@ -230,7 +230,7 @@ class Kit:
         elif self.role is Role.SITE:
             _write_json(self.folder / "local" / "resources.json", self._site_resources())
 
-    def settle(self) -> None:
+    def update_storage_paths(self) -> None:
         """Have a server that was carried to another folder keep its jobs there; NVFlare wants whole paths."""
         if self.role is Role.SERVER:
             file = self.folder / "local" / "resources.json"

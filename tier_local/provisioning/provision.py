@@ -227,13 +227,13 @@ def install_kit(request_folder: Path, answer_file: Path, authority_fingerprint: 
         if (kit_folder / "startup").exists():
             _replace_credentials(packaged.folder, kit_folder)
         else:
-            packaged.set_up()
+            packaged.write_local_config()
             # The folder that makes it a kit comes last: none is ever there with NVFlare's own permissions.
             for part in sorted(packaged.folder.iterdir(), key=lambda part: part.name == "startup"):
                 shutil.rmtree(kit_folder / part.name, ignore_errors=True)
                 part.replace(kit_folder / part.name)
     kit = Kit.load(kit_folder)
-    kit.settle()
+    kit.update_storage_paths()
     return kit
 
 

@@ -239,7 +239,7 @@ def run_job(request: JobRequest) -> JobResult:
     run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
     outcome, adapter = run_by[request.network.environment](request)
     names = {site.name for site in request.network.sites}
-    if news := tuple(each for each in outcome.news if each.name in names):
+    if news := tuple(each for each in outcome.heartbeats if each.name in names):
         # For the node's status only: no job fails of it.
         with suppress(OSError):
             atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(news))

@@ -96,7 +96,7 @@ def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
 
 def _check_withdrawals(hospital: HospitalSettings) -> str:
     with consent.open_ledger(hospital.state_folder) as book:
-        return f"{len(book.withdrawn())} records are left out"
+        return f"{len(book.withdrawn_hashes())} records are left out"
 
 
 def _check_records(hospital: HospitalSettings, name: str) -> str:
@@ -149,5 +149,5 @@ def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
         found = list(map(Check.model_validate_json, said.read_bytes().splitlines() if said.exists() else ()))
     if done.returncode != 0:
         last_words = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        found.append(failed("small round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_words))
+        found.append(failed("trial round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_words))
     return [ok("task", f"{spec.name}, {spec.digest}"), *found]

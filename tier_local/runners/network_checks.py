@@ -79,7 +79,7 @@ def _check_dry_run(
             purpose=f"rehearsal-{secrets.token_hex(8)}",
             is_dry_run=True,
         )
-    ).outcome.objections
+    ).outcome.dry_run_failures
     unable = {each.site for each in objections if each.rule not in _TRANSIENT_RULES}
     are_enough = len(there) - len(unable) >= network.required_sites
     for site in there:

@@ -61,7 +61,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         signal.signal(signal_number, lambda number, _frame: asked_to_stop.put(number))
     with (kit.folder / _LOCK_FILE).open("a+b") as lock:
         _acquire_lock(lock, kit)
-        kit.settle()
+        kit.update_storage_paths()
         watch = _CertificateWatch(kit)
         has_settled = False
         while True:

@@ -282,7 +282,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     assert (refused.returncode, refused.stderr) == (3, f"tier_local: {said}\n")
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
     assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
-    assert _last_departure(federation, "hospital-2").parts[0].what == "refusal"
+    assert _last_departure(federation, "hospital-2").payloads[0].kind == "refusal"
 
     site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder
     site.model_copy(update={"policy_file": None, "state_folder": None}).write(folder / "hospital-2.json")
@@ -303,7 +303,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     done = run(*arguments(federation, tmp_path / "done", "round-4", network), *approved)
     assert (done.returncode, done.stderr) == (0, "")
     departure = _last_departure(federation, "hospital-2")
-    assert (departure.recipient, departure.parts[0].what) == ("the server of aurora", "adapter")
+    assert (departure.recipient, departure.payloads[0].kind) == ("the server of aurora", "adapter")
     assert departure.policy_digest == digests["hospital-2"]
 
     federation.change_policy("hospital-2", min_records=2)
@@ -312,7 +312,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     finally:
         federation.change_policy("hospital-2")
     assert changed.returncode == 3
-    assert changed.stderr.startswith("tier_local: site hospital-2: policy rule approved: ")
+    assert changed.stderr.startswith("tier_local: site hospital-2: policy rule policy_changed: ")
 
 
 def _last_departure(federation: Federation, site: str) -> EgressEvent:

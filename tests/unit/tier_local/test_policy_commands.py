@@ -36,7 +36,7 @@ def left(hospital: Hospital) -> Hospital:
     hospital.permit(privacy=FLOOR)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     guard.release_result(make_tensors(1), SiteResult(adapter=make_tensors(2)))
     return hospital
 
@@ -80,7 +80,7 @@ def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
     open_words = run("policy", "explain", hospital.policy_file).stdout
     assert "no limit" in open_words
     assert "without noise" in open_words
-    window = {"days": ["monday"], "begins": "20:00", "ends": "06:00"}
+    window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77)
     words = run("policy", "explain", hospital.policy_file).stdout
     for said in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 departures"):
@@ -178,5 +178,5 @@ def test_work_under_another_policy_than_the_approved_one_is_refused(
     assert main([*arguments, "--policy-digest", PARENT_DIGEST]) == 3
     failure = json.loads((out / "failure.json").read_bytes())
     assert capsys.readouterr().err == f"tier_local: {failure['message']}\n"
-    assert failure["rule"] == "approved"
-    assert failure["message"].startswith("policy rule approved: ")
+    assert failure["rule"] == "policy_changed"
+    assert failure["message"].startswith("policy rule policy_changed: ")

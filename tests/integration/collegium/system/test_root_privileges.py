@@ -276,7 +276,7 @@ def test_a_user_cannot_have_roots_files_opened_to_the_site(top: Path) -> None:
 
 
 def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
-    text = f'name = "one"\nnetwork = "north"\nauthority = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
+    text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
     for settings in (write(top / "roots/hospital.toml", text), write(top / "users/hospital.toml", text)):
         with pytest.raises(InvalidInputError, match="root does not use"):
             HospitalSettings.read(settings)

@@ -70,10 +70,10 @@ def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
     both.holder.close()
 
 
-def offer(wire: Any, data: bytes, folder: Path) -> FileReference:
+def publish(wire: Any, data: bytes, folder: Path) -> FileReference:
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
     file.write(data)
-    offered = wire.offer(file)
+    offered = wire.publish(file)
     assert isinstance(offered, FileReference)
     return offered
 
@@ -126,7 +126,9 @@ def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
     cells: Cells, answer: tuple[Any, Any, Any]
 ) -> None:
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
-    offered = FileReference(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
+    offered = FileReference(
+        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
+    )
     with pytest.raises(JobFailedError, match="did not come"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
@@ -144,7 +146,9 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     disable_array_downloads()
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
     answer = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], {"start": 1})
-    offered = FileReference(holder=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer)))
+    offered = FileReference(
+        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
+    )
     with pytest.raises(JobFailedError, match="did not come"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
@@ -160,7 +164,7 @@ def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) 
 
 def test_what_was_never_offered_does_not_come(ends: Ends) -> None:
     with pytest.raises(JobFailedError, match="did not come"):
-        ends.other.fetch(FileReference(holder="server", reference="R"), BytesIO(), 1)
+        ends.other.fetch(FileReference(owner_cell="server", reference="R"), BytesIO(), 1)
 
 
 def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
@@ -169,7 +173,7 @@ def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
     stop.trigger(True)
     with pytest.raises(JobFailedError, match="did not come"):
         CellTransport(cells.other, stop, 60.0).fetch(
-            FileReference(holder="site-9", reference="R"), BytesIO(), 1
+            FileReference(owner_cell="site-9", reference="R"), BytesIO(), 1
         )
 
 

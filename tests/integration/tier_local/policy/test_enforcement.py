@@ -42,7 +42,7 @@ def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
 
 
 def is_dry_run(entry: TrainingEvent | EgressEvent) -> bool:
-    return isinstance(entry, EgressEvent) and entry.parts[0].what == "dry_run"
+    return isinstance(entry, EgressEvent) and entry.payloads[0].kind == "dry_run"
 
 
 def approved_digest(folders: list[Path]) -> str:
@@ -63,7 +63,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     assert not (out / "adapter.safetensors").exists()
     assert "24 records" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]
-    left = [part.what for entry in entries if isinstance(entry, EgressEvent) for part in entry.parts]
+    left = [part.kind for entry in entries if isinstance(entry, EgressEvent) for part in entry.payloads]
     assert (len(entries), left) == (2, ["refusal", "summary"])
     news = {each.name: each for each in HEARTBEATS.validate_json((out / HEARTBEATS_FILE).read_bytes())}[
         "hospital-2"
@@ -94,7 +94,7 @@ def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
         # A refusal or a departure of the test before may lie in front.
         entries = [row.entry for row in rows if not is_dry_run(row.entry)][-4:]
         assert [type(entry) for entry in entries] == [TrainingEvent, EgressEvent, TrainingEvent, EgressEvent]
-        releases = [entry.release for entry in entries if isinstance(entry, EgressEvent)]
+        releases = [entry.privacy_cost for entry in entries if isinstance(entry, EgressEvent)]
         assert [release.mu_squared for release in releases if release is not None] == [1.0, 0.0]
         assert {entry.recipient for entry in entries if isinstance(entry, EgressEvent)} == {
             "the server of aurora"

@@ -81,5 +81,5 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     first, second, retry = train(1), train(2), train(1)
     assert (first == second, first == retry) == (False, True)
     entries = [row.entry for row in read_rows(tmp_path / "state")]
-    releases = [each.release for each in entries if isinstance(each, EgressEvent) and each.release]
+    releases = [each.privacy_cost for each in entries if isinstance(each, EgressEvent) and each.privacy_cost]
     assert [release.mu_squared for release in releases] == [1.0, 1.0, 0.0]

@@ -170,9 +170,9 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
             assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
     entries = [row.entry for row in read_rows(tmp_path / "with" / "state")]
     logged = [
-        each.parts[0].what for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
+        each.payloads[0].kind for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
     ]
-    assert logged == ["dry_run", "dry_run", "adapter", "dry_run", "dry_run", "sums"]
+    assert logged == ["dry_run", "dry_run", "adapter", "dry_run", "dry_run", "loss_sums"]
 
 
 def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: Task, tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path)
     counts = [decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records]
     with consent.open_ledger(tmp_path / "state") as book:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
-        book.withdraw(book.hashes([first.messages]), 1)
+        book.withdraw(book.hash_records([first.messages]), 1)
     counts.append(decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records)
     assert counts == [(10, 10), (5, 10)]
 
@@ -235,8 +235,8 @@ def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: 
         work, departure = (row.entry for row in read_rows(site.state_folder))
         assert isinstance(work, TrainingEvent)
         assert isinstance(departure, EgressEvent)
-        assert departure.release is not None
-        assert departure.release.mu_squared == 1.0
+        assert departure.privacy_cost is not None
+        assert departure.privacy_cost.mu_squared == 1.0
         assert ("noise alone" not in (site.state_folder / "site.log").read_text()) == has_trained
 
 

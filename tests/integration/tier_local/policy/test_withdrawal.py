@@ -31,7 +31,7 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     turns = [{"role": "user", "content": "Who?"}, {"role": "assistant", "content": "Withdrawn."}]
     (tmp_path / "withdrawn.jsonl").write_text(json.dumps({"messages": turns}))
     with consent.open_ledger(tmp_path / "state") as book:
-        book.withdraw(book.hashes(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
+        book.withdraw(book.hash_records(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
     # In a process of its own: a site limits the memory of the process that it works in.
     command = [sys.executable, "-c", WORK, str(tmp_path)]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
@@ -40,5 +40,8 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     trained, voted = map(json.loads, done.stdout.splitlines())
     assert [trained["records"]] == voted["sums"]["parent"]["records"] == [len(lines) - 1]
     with consent.open_ledger(tmp_path / "state") as book:
-        assert [each.occasion.use for each in book.findings(book.hashes([lines[1]]))] == ["train", "evaluate"]
-        assert book.findings(book.withdrawn()) == []
+        assert [each.round_info.use for each in book.find_uses(book.hash_records([lines[1]]))] == [
+            "train",
+            "evaluate",
+        ]
+        assert book.find_uses(book.withdrawn_hashes()) == []

@@ -75,7 +75,9 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     Path(answer).rename(asked["answer"])
     with pytest.raises(InvalidInputError, match="is not the answer of the authority"):
         prepare_kit(HospitalSettings.read(file), file)
-    hospital = HospitalSettings.read(set_settings(file, authority=authority.lower().removeprefix("sha256:")))
+    hospital = HospitalSettings.read(
+        set_settings(file, ca_fingerprint=authority.lower().removeprefix("sha256:"))
+    )
     assert not hospital.has_kit
     kit = prepare_kit(hospital, file)
     assert (kit.role, kit.name, kit.server_address()) == (Role.SITE, "hospital-1", ("localhost", 8102))

@@ -14,7 +14,7 @@ from tier_local.errors import ExitCode, InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
 
 HOSPITAL = HospitalSettings(
-    name="one", network="north", authority="ab" * 32, data_folder=Path("/Süd's records")
+    name="one", network="north", ca_fingerprint="ab" * 32, data_folder=Path("/Süd's records")
 )
 MADE = NodeSummary("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
 

@@ -74,7 +74,7 @@ class Voter:
         loss = self._losses[len(self.jobs)]
         self.jobs.append([each.name for each in candidates])
         # Refuses what a hospital refuses.
-        offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(holder="", reference=""))
+        offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(owner_cell="", reference=""))
         Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
         return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
 

@@ -25,7 +25,7 @@ SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
 
 
 def test_a_reply_survives_the_way() -> None:
-    file = FileReference(holder="site-1.job", reference="R1")
+    file = FileReference(owner_cell="site-1.job", reference="R1")
     sent = Reply(
         adapter=file,
         records=3,
@@ -66,7 +66,7 @@ def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
 
 def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
     """Each takes room on its disk, and time."""
-    file = FileReference(holder="server.job", reference="R1")
+    file = FileReference(owner_cell="server.job", reference="R1")
     task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
     for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
         offered = {str(number): file.model_dump() for number in range(adapters)}

@@ -53,7 +53,7 @@ def fetched(reply: Reply, wire: TransportDouble, folder: Path, kind: JobKind = "
 
 
 def offered(wire: TransportDouble, data: bytes) -> FileReference:
-    return wire.offer(io.BytesIO(data))
+    return wire.publish(io.BytesIO(data))
 
 
 def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> StoredAdapter:
@@ -129,7 +129,7 @@ def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
 
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
-    gone = Reply(adapter=FileReference(holder="one", reference="gone"))
+    gone = Reply(adapter=FileReference(owner_cell="one", reference="gone"))
     assert "did not come" in failure_of(fetched(gone, TransportDouble(), tmp_path))
 
 

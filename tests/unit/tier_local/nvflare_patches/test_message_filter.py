@@ -293,7 +293,7 @@ def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
         assert answer.payload is None
     answer.payload = admin_defs.Message(topic="reply", body="NVFLARE_ERROR: no room")
     site.sanitize_admin_reply(answer)
-    assert site.unable == {"one"}
+    assert site.failed_site_cells == {"one"}
     del without_body.body
     for incomplete in (without_body, admin_defs.error_reply("x" * 100_000)):
         answer.payload = incomplete

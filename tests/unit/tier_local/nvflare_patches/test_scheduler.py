@@ -22,7 +22,7 @@ def asked(answer: object) -> Any:
         timeout=1.0,
         send_requests=lambda *_arguments, **_named: [SimpleNamespace(client_name="one", reply=answer)],
     )
-    cell = SimpleNamespace(core_cell=SimpleNamespace(unable={"one"}))
+    cell = SimpleNamespace(core_cell=SimpleNamespace(failed_site_cells={"one"}))
     engine = SimpleNamespace(
         server=SimpleNamespace(admin_server=admin_server, cell=cell),
         get_client_from_name=lambda _site: site,
@@ -30,7 +30,7 @@ def asked(answer: object) -> Any:
     )
     context = SimpleNamespace(get_engine=lambda: engine)
     answers = InnerJobScheduler()._check_client_resources(SimpleNamespace(), {"one": {}}, context)
-    assert cell.core_cell.unable == set()
+    assert cell.core_cell.failed_site_cells == set()
     return answers["one"]
 
 

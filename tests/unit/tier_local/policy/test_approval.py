@@ -57,7 +57,7 @@ def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HospitalSetting
     for name in ("train.jsonl", "heldout.jsonl"):
         lines = [json.dumps({"text": f"note {number}", "label": "a"}) + "\n" for number in range(200)]
         (tmp_path / "data" / name).write_text("".join(lines))
-    values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
+    values = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "data"}
     (tmp_path / "hospital.toml").write_text(render_settings(values))
     monkeypatch.setenv("COLLEGIUM_CONFIG", str(tmp_path / "hospital.toml"))
     hospital = HospitalSettings.read(tmp_path / "hospital.toml")
@@ -118,7 +118,7 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     running.admit(SPEC)
     assert run("revoke", SPEC.digest).exit_code == 0
     with pytest.raises(PolicyRefusalError) as caught:
-        running.keep_going()
+        running.check_still_permitted()
     assert caught.value.rule is Rule.TASKS
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
 

@@ -27,7 +27,12 @@ def hospital(tmp_path: Path) -> Hospital:
     (tmp_path / "records").mkdir()
     lines = [json.dumps({"text": text, "label": "A"}) for text in TEXTS]
     (tmp_path / "records" / "train.jsonl").write_text("\n\n".join(lines))
-    values = {"name": "hospital-1", "network": "aurora", "authority": "ab" * 32, "data_folder": "records"}
+    values = {
+        "name": "hospital-1",
+        "network": "aurora",
+        "ca_fingerprint": "ab" * 32,
+        "data_folder": "records",
+    }
     (tmp_path / "hospital.toml").write_text(render_settings(values))
     return Hospital(tmp_path).permit()
 
@@ -56,8 +61,8 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
         f"collegium node withdraw --task {hospital.spec.digest} --round {SECOND_PARENT} --records 2"
     ]
     assert (
-        admitted(hospital).consented(RECORDS)
-        == admitted(hospital, "evaluate").consented(RECORDS)
+        admitted(hospital).drop_withdrawn(RECORDS)
+        == admitted(hospital, "evaluate").drop_withdrawn(RECORDS)
         == RECORDS[2:]
     )
     assert b"Zyxwvut" not in (hospital.state / LEDGER_FILE).read_bytes()
@@ -67,32 +72,32 @@ def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital)
     file = hospital.folder / "withdrawn.jsonl"
     file.write_text(json.dumps({"label": "B", "text": " a  broken arm"}))
     assert "1 went into no round" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
-    assert admitted(hospital).consented(RECORDS) == RECORDS
+    assert admitted(hospital).drop_withdrawn(RECORDS) == RECORDS
     withdraw(hospital, "--records", str(file))
-    assert admitted(hospital).consented(RECORDS) == [RECORDS[0], RECORDS[2]]
+    assert admitted(hospital).drop_withdrawn(RECORDS) == [RECORDS[0], RECORDS[2]]
 
 
 @pytest.mark.parametrize("options", [(), ("--line", "1", "--line", "2"), ("--heldout-line", "1")])
 def test_what_names_no_record_withdraws_none(hospital: Hospital, options: tuple[str, ...]) -> None:
     assert withdraw(hospital, *options).exit_code == 2
-    assert admitted(hospital).consented(RECORDS) == RECORDS
+    assert admitted(hospital).drop_withdrawn(RECORDS) == RECORDS
 
 
 def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None:
     guard = admitted(hospital)
-    records = guard.consented(RECORDS)
+    records = guard.drop_withdrawn(RECORDS)
     withdraw(hospital, "--line", "5")
     with pytest.raises(PolicyRefusalError) as refused:
         guard.log_record_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
-    assert guard.consented(RECORDS[2:]) == []
+    assert guard.drop_withdrawn(RECORDS[2:]) == []
 
 
 def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:
     withdraw(hospital, "--line", "1")
     (hospital.state / KEY_FILE).write_bytes(bytes(32))
     with pytest.raises(PolicyRefusalError, match="consent"):
-        admitted(hospital).consented(RECORDS)
+        admitted(hospital).drop_withdrawn(RECORDS)
     (hospital.state / KEY_FILE).unlink()
     with pytest.raises(PolicyRefusalError, match="consent"):
-        admitted(hospital).consented(RECORDS)
+        admitted(hospital).drop_withdrawn(RECORDS)

@@ -51,7 +51,7 @@ def work(time_unix_s: int = 1000, steps: int = 5, task: str = TASK) -> TrainingE
 
 
 def part(number: int = 0) -> Payload:
-    return Payload(what="adapter", size_bytes=100, digest="0x" + f"{number:064x}")
+    return Payload(kind="adapter", size_bytes=100, digest="0x" + f"{number:064x}")
 
 
 def departure(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25) -> EgressEvent:
@@ -61,8 +61,8 @@ def departure(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25
         parent_digest=PARENT_DIGEST,
         policy_digest=PARENT_DIGEST,
         recipient="the server of aurora",
-        parts=(part(number),),
-        release=PrivacyCost(
+        payloads=(part(number),),
+        privacy_cost=PrivacyCost(
             clip_norm=1.0, noise_multiplier=4.0, mu_squared=mu_squared, delta=1e-6, annual_epsilon=1.5
         ),
     )
@@ -381,7 +381,7 @@ def test_privacy_is_counted_in_any_365_days() -> None:
 
 
 def test_only_the_very_same_bytes_have_left_before() -> None:
-    rows = rows_of(departure(1), departure(2).model_copy(update={"release": None}))
+    rows = rows_of(departure(1), departure(2).model_copy(update={"privacy_cost": None}))
     assert [was_charged(rows, part(number)) for number in (1, 2, 3)] == [True, False, False]
 
 

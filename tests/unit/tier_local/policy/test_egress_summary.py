@@ -20,7 +20,7 @@ from tier_local.rules import Rule
 def train(hospital: Hospital, seed: int) -> None:
     guard = hospital.guard(round_number=seed)
     guard.admit(hospital.spec)
-    guard.begin(10)
+    guard.begin_work(10)
     guard.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
 
 
@@ -28,11 +28,11 @@ def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path
     hospital = Hospital(tmp_path).permit()
     train(hospital, 1)
     rows = read_rows(hospital.state)
-    assert hospital.guard().summary() is None
+    assert hospital.guard().export_summary() is None
     hospital.permit(share_egress_summary=True)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError, match="kill_switch"):
-        hospital.guard().summary()
+        hospital.guard().export_summary()
     assert read_rows(hospital.state) == rows
 
 
@@ -41,7 +41,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     train(hospital, 1)
     hospital.now_unix_s += 60
     train(hospital, 2)
-    summary = hospital.guard().summary()
+    summary = hospital.guard().export_summary()
     assert summary is not None
     ((task,), budget) = summary.tasks, summary.budget
     assert [tuple(each.model_dump().values()) for each in task.departures] == [
@@ -53,10 +53,10 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     logged = read_rows(hospital.state)[-1].entry
     assert isinstance(logged, EgressEvent)
     digest = sha256_digest(rfc8785.dumps(summary.model_dump(mode="json")))
-    assert [(part.what, part.digest) for part in logged.parts] == [("summary", digest)]
+    assert [(part.kind, part.digest) for part in logged.payloads] == [("summary", digest)]
 
     train(hospital.permit(share_egress_summary=True), 3)
-    summary = hospital.guard().summary()
+    summary = hospital.guard().export_summary()
     assert summary is not None
     assert summary.tasks[0].privacy is None, "one update without noise, and no ε holds"
 

@@ -59,7 +59,7 @@ def hospital(tmp_path: Path) -> Hospital:
 
 
 def answer(seed: int = 2) -> SiteResult:
-    return SiteResult(adapter=make_tensors(seed), figures={"records": 24, "first": 1.5, "last": 0.5})
+    return SiteResult(adapter=make_tensors(seed), metrics={"records": 24, "first": 1.5, "last": 0.5})
 
 
 def sums() -> SiteResult:
@@ -71,15 +71,15 @@ def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: in
     """A whole job; what left."""
     guard = hospital.guard(round_number=round_number)
     guard.admit(hospital.spec)
-    guard.begin(records)
-    guard.keep_going()
+    guard.begin_work(records)
+    guard.check_still_permitted()
     return guard.release_result(PARENT, answer(seed))
 
 
 def evaluate(hospital: Hospital) -> SiteResult:
     guard = hospital.guard("evaluate")
     guard.admit(hospital.spec)
-    guard.begin(8)
+    guard.begin_work(8)
     return guard.release_result(PARENT, sums())
 
 
@@ -102,28 +102,28 @@ def rows(hospital: Hospital) -> tuple[EgressRow, ...]:
 def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(hospital: Hospital) -> None:
     left = train(hospital)
     assert MANIFEST.encode(left.adapter or {}) == MANIFEST.encode(make_tensors(2))
-    assert left.figures == answer().figures
+    assert left.metrics == answer().metrics
     work, departure = (row.entry for row in rows(hospital))
     assert isinstance(work, TrainingEvent)
     assert (work.steps, work.task_digest) == (10, hospital.spec.digest)
     assert isinstance(departure, EgressEvent)
     data = MANIFEST.encode(make_tensors(2))
-    assert departure.parts[0] == Payload(what="adapter", size_bytes=len(data), digest=sha256_digest(data))
-    assert departure.parts[1].what == "figures"
-    assert (departure.recipient, departure.release) == ("the server of aurora", None)
+    assert departure.payloads[0] == Payload(kind="adapter", size_bytes=len(data), digest=sha256_digest(data))
+    assert departure.payloads[1].kind == "metrics"
+    assert (departure.recipient, departure.privacy_cost) == ("the server of aurora", None)
 
 
 def test_an_evaluation_is_written_down_too(hospital: Hospital) -> None:
     evaluate(hospital)
     (departure,) = (row.entry for row in rows(hospital))
     assert isinstance(departure, EgressEvent)
-    assert [part.what for part in departure.parts] == ["sums"]
+    assert [part.kind for part in departure.payloads] == ["loss_sums"]
 
 
 def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     (hospital.state / LOG_FILE).unlink()
     assert refused(guard.release_result, PARENT, answer()) is Rule.EGRESS_LOG
 
@@ -166,7 +166,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
             {
                 "hours": {
                     "time_zone": "UTC",
-                    "windows": [{"days": ["sunday"], "begins": "00:00", "ends": "00:01"}],
+                    "windows": [{"days": ["sunday"], "start": "00:00", "end": "00:01"}],
                 }
             },
             Rule.HOURS,
@@ -191,7 +191,7 @@ def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], r
     hospital.permit(**changes)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    assert refused(guard.begin, 24) is rule
+    assert refused(guard.begin_work, 24) is rule
     assert not (hospital.state / LOG_FILE).read_bytes(), "no step was begun"
 
 
@@ -199,17 +199,17 @@ def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> 
     hospital.permit(max_completion_tokens=20)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    assert guard.learnable([20, 21, 0]) == [True, False, True]
-    assert guard.learnable([21, 400]) == [False, False]
+    assert guard.trainable_mask([20, 21, 0]) == [True, False, True]
+    assert guard.trainable_mask([21, 400]) == [False, False]
     hospital.permit()
-    assert guard.learnable([21, 400]) == [True, True]
+    assert guard.trainable_mask([21, 400]) == [True, True]
 
 
 def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_epochs_per_round=10))
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(2)  # batches of 2 at most: 10 steps are 10 epochs
+    guard.begin_work(2)  # batches of 2 at most: 10 steps are 10 epochs
 
 
 @pytest.mark.parametrize(
@@ -221,19 +221,19 @@ def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
 ) -> None:
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     hospital.permit(**changes)
     refused(guard.release_result, PARENT, answer())
-    assert [row.entry.kind for row in rows(hospital)] == ["work"], "nothing has left"
+    assert [row.entry.kind for row in rows(hospital)] == ["training"], "nothing has left"
 
 
-@pytest.mark.parametrize("moment", ["admit", "begin", "keep_going", "release_result"])
+@pytest.mark.parametrize("moment", ["admit", "begin_work", "check_still_permitted", "release_result"])
 def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) -> None:
     guard = hospital.guard()
     steps: dict[str, Any] = {
         "admit": lambda: guard.admit(hospital.spec),
-        "begin": lambda: guard.begin(24),
-        "keep_going": guard.keep_going,
+        "begin_work": lambda: guard.begin_work(24),
+        "check_still_permitted": guard.check_still_permitted,
         "release_result": lambda: guard.release_result(PARENT, answer()),
     }
     for name, step in steps.items():
@@ -245,14 +245,14 @@ def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) 
 
 
 def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
-    window = {"days": ["monday"], "begins": "08:00", "ends": "10:00"}
+    window = {"days": ["monday"], "start": "08:00", "end": "10:00"}
     hospital.permit(hours={"time_zone": "UTC", "windows": [window]})
     hospital.now_unix_s = unix_s("2026-06-01 09:59")
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
-    assert refused(guard.keep_going) is Rule.HOURS
+    assert refused(guard.check_still_permitted) is Rule.HOURS
     assert refused(guard.release_result, PARENT, answer()) is Rule.HOURS
 
 
@@ -277,7 +277,7 @@ def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> N
     for _ in range(2):
         guard = hospital.guard()
         guard.admit(hospital.spec)
-        guard.begin(24)  # and then the process dies
+        guard.begin_work(24)  # and then the process dies
     assert refused(hospital.guard().admit, hospital.spec) is Rule.STEPS_PER_DAY
     hospital.now_unix_s += DAY_S
     hospital.guard().admit(hospital.spec)
@@ -297,8 +297,8 @@ def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> Non
     one, other = hospital.guard(), hospital.guard()
     one.admit(hospital.spec)
     other.admit(hospital.spec)
-    one.begin(24)
-    assert refused(other.begin, 24) is Rule.STEPS_PER_DAY
+    one.begin_work(24)
+    assert refused(other.begin_work, 24) is Rule.STEPS_PER_DAY
 
 
 def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
@@ -322,22 +322,22 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
 def test_a_floor_is_applied_before_anything_leaves(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
     left = train(hospital)
-    assert left.figures == {}
+    assert left.metrics == {}
     assert left.adapter is not None
     assert all((left.adapter[name] != answer().adapter[name]).any() for name in PARENT)  # type: ignore[index]
     MANIFEST.check(dict(left.adapter))
     departure = rows(hospital)[-1].entry
     assert isinstance(departure, EgressEvent)
-    assert [part.what for part in departure.parts] == ["adapter"]
-    assert departure.parts[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
-    assert departure.release is not None
-    assert departure.release.mu_squared == 1.0
-    assert departure.release.annual_epsilon == pytest.approx(4.89, abs=0.01)
+    assert [part.kind for part in departure.payloads] == ["adapter"]
+    assert departure.payloads[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
+    assert departure.privacy_cost is not None
+    assert departure.privacy_cost.mu_squared == 1.0
+    assert departure.privacy_cost.annual_epsilon == pytest.approx(4.89, abs=0.01)
 
 
 def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR | {"figures": "exact"})
-    assert train(hospital).figures == answer().figures
+    hospital.permit(privacy=FLOOR | {"metrics": "exact"})
+    assert train(hospital).metrics == answer().metrics
     assert evaluate(hospital).sums
 
 
@@ -358,7 +358,7 @@ def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
     train(hospital, 9, round_number=10)  # a retry
     guard = hospital.guard(round_number=11)
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     assert refused(guard.release_result, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
     hospital.now_unix_s = NOON_UNIX_S + 365 * DAY_S
     train(hospital, 11)
@@ -369,7 +369,9 @@ def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
     first = train(hospital)
     again = train(hospital)
     assert all(np.array_equal(first.adapter[n], again.adapter[n]) for n in PARENT)  # type: ignore[index]
-    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)]  # type: ignore[union-attr]
+    spent = [
+        row.entry.privacy_cost.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)
+    ]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
 
@@ -382,7 +384,7 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
     hospital.permit(privacy=FLOOR)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
 
     def dies(*_: object) -> None:
         raise Killed
@@ -392,7 +394,9 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
         guard.release_result(PARENT, answer())
     monkeypatch.undo()
     train(hospital)
-    spent = [row.entry.release.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)]  # type: ignore[union-attr]
+    spent = [
+        row.entry.privacy_cost.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)
+    ]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
 
@@ -400,7 +404,7 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
     hospital.permit(privacy=FLOOR)
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
     assert refused(guard.release_result, PARENT, answer()) is Rule.PRIVACY_BUDGET
 
@@ -408,10 +412,10 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
 def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     hospital.permit(privacy=FLOOR)
     left = guard.release_result(PARENT, answer())
-    assert left.figures == {}
+    assert left.metrics == {}
     assert (left.adapter["layer.a"] != answer().adapter["layer.a"]).any()  # type: ignore[index]
 
 
@@ -423,14 +427,14 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     guard = hospital.guard()
     guard.admit(hospital.spec)
     with pytest.raises(PolicyRefusalError) as caught:
-        guard.begin(24)
+        guard.begin_work(24)
     said = guard.redact_error(caught.value)
     assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
     assert "24" in (hospital.state / "site.log").read_text()
     assert "24" not in str(said)
     (departure,) = (row.entry for row in rows(hospital))
     assert isinstance(departure, EgressEvent)
-    assert [part.what for part in departure.parts] == ["refusal"]
+    assert [part.kind for part in departure.payloads] == ["refusal"]
     meta = encode_failure(said)
     assert decode_failure(meta) == (ExitCode.REFUSED, str(said))
     assert decode_refusal_rule(meta) is Rule.MIN_RECORDS
@@ -486,7 +490,7 @@ def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> Non
 
 def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: Hospital) -> None:
     guard = hospital.guard()
-    assert refused(guard.begin, 24) is Rule.TASKS
+    assert refused(guard.begin_work, 24) is Rule.TASKS
     assert refused(guard.release_result, PARENT, answer()) is Rule.TASKS
 
 
@@ -497,14 +501,14 @@ LIMITED = """
 import sys
 sys.path.insert(0, {repository!r})
 from tier_local.policy.schema import ResourceLimits
-from tier_local.policy.resources import limit_memory, refusal_of
+from tier_local.policy.resources import limit_memory, to_memory_refusal
 import torch
 limit_memory(Resources(max_memory_bytes={most}, gpu_memory_fraction=None))
 torch.ones(1024, 1024)
 try:
     torch.ones(1 << 29)
 except (MemoryError, RuntimeError) as error:
-    print(refusal_of(error).rule.value)
+    print(to_memory_refusal(error).rule.value)
 """
 
 
@@ -518,12 +522,12 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
     script = (
         f"import sys, os; sys.path.insert(0, {str(REPOSITORY)!r})\n"
         "from tier_local.policy.schema import ResourceLimits\n"
-        "from tier_local.policy.resources import limit_memory, refusal_of\n"
+        "from tier_local.policy.resources import limit_memory, to_memory_refusal\n"
         "import numpy\n"
         "limit_memory(Resources(max_memory_bytes=1 << 29, gpu_memory_fraction=None))\n"
         "try:\n    numpy.ones(1 << 27)\n"
         "except MemoryError as error:\n"
-        "    print(refusal_of(error).rule.value, repr(os.environ['CUDA_VISIBLE_DEVICES']))\n"
+        "    print(to_memory_refusal(error).rule.value, repr(os.environ['CUDA_VISIBLE_DEVICES']))\n"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert (done.stdout, done.returncode) == ("memory ''\n", 0), done.stderr
@@ -539,7 +543,7 @@ def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
         "numpy.ones(1 << 20)\n"
         "try:\n    numpy.empty(free // 8)\n"
         "except MemoryError as error:\n"
-        "    print(resources.refusal_of(error))\n"
+        "    print(resources.to_memory_refusal(error))\n"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert "training.gradient_checkpointing" in done.stdout, done.stderr

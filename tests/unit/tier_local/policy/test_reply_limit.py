@@ -19,7 +19,7 @@ def opened(hospital: Hospital) -> PolicyEnforcer:
     """A new process's guard, after it has counted the records."""
     guard = hospital.guard("evaluate")
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     return guard
 
 
@@ -31,7 +31,7 @@ def vote(guard: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
 def counted(hospital: Hospital) -> list[str]:
     entries = [row.entry for row in read_rows(hospital.state)]
     return [
-        each.parts[0].what for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
+        each.payloads[0].kind for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
     ]
 
 
@@ -40,10 +40,10 @@ def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> 
     hospital.guard().redact_error(ModelNotFoundError("before any record was opened"))
     guard = opened(hospital)
     vote(guard)
-    guard.summary()
+    guard.export_summary()
     opened(hospital).log_dry_run()
     opened(hospital).redact_error(JobFailedError("in the work"))
-    assert counted(hospital) == ["sums", "dry_run", "failure"]
+    assert counted(hospital) == ["loss_sums", "dry_run", "failure"]
     with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
         hospital.guard().admit(hospital.spec)
     hospital.now_unix_s += DAY_S
@@ -59,7 +59,7 @@ def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
             reply()
     said = failing.redact_error(JobFailedError("in the work"))
     assert isinstance(said, PolicyRefusalError)
-    assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["sums"])
+    assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
 
 
 def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:

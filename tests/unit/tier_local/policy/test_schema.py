@@ -146,7 +146,7 @@ def test_no_number_loosens_the_floor(tmp_path: Path, number: str) -> None:
             "noise_multiplier": 1,
             "delta": 1e-6,
             "max_epsilon_per_year": 1,
-            "figures": "exact",
+            "metrics": "exact",
         }
         text = json.dumps(policy_fields(tmp_path, privacy=floor | {name: "NUMBER"}))
         refused(write(tmp_path / "policy.json", text.replace('"NUMBER"', number)))
@@ -277,22 +277,22 @@ def test_a_link_to_another_folder_is_another_folder(tmp_path: Path) -> None:
 
 def test_withheld_figures_leave_nothing_to_evaluate(tmp_path: Path) -> None:
     floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
-    assert rules(policy_of(tmp_path, privacy=floor | {"figures": "withheld"}), wish(use="evaluate")) == [
+    assert rules(policy_of(tmp_path, privacy=floor | {"metrics": "withheld"}), wish(use="evaluate")) == [
         Rule.METRICS
     ]
-    assert rules(policy_of(tmp_path, privacy=floor | {"figures": "exact"}), wish(use="evaluate")) == []
+    assert rules(policy_of(tmp_path, privacy=floor | {"metrics": "exact"}), wish(use="evaluate")) == []
 
 
 # Hours
 
 
 def night(zone: str = "Europe/Berlin") -> dict[str, Any]:
-    return {"time_zone": zone, "windows": [{"days": ["monday"], "begins": "20:00", "ends": "06:00"}]}
+    return {"time_zone": zone, "windows": [{"days": ["monday"], "start": "20:00", "end": "06:00"}]}
 
 
 def permitted(hours: dict[str, Any], *moment: int) -> bool:
     here = AllowedHours.model_validate_json(json.dumps(hours))
-    return here.permit(datetime(*moment, tzinfo=UTC).timestamp())  # type: ignore[arg-type, misc]
+    return here.contains(datetime(*moment, tzinfo=UTC).timestamp())  # type: ignore[arg-type, misc]
 
 
 @pytest.mark.parametrize(
@@ -313,7 +313,7 @@ def test_a_night_belongs_to_the_day_on_which_it_begins(moment: tuple[int, ...], 
 
 
 def test_equal_times_are_a_whole_day() -> None:
-    day = {"time_zone": "UTC", "windows": [{"days": ["sunday"], "begins": "00:00", "ends": "00:00"}]}
+    day = {"time_zone": "UTC", "windows": [{"days": ["sunday"], "start": "00:00", "end": "00:00"}]}
     assert [permitted(day, 2026, 6, 6, 23, 59), permitted(day, 2026, 6, 7, 0, 0)] == [False, True]
     assert [permitted(day, 2026, 6, 7, 23, 59), permitted(day, 2026, 6, 8, 0, 0)] == [True, False]
 
@@ -321,7 +321,7 @@ def test_equal_times_are_a_whole_day() -> None:
 def test_the_hour_that_does_not_exist_and_the_one_that_comes_twice() -> None:
     hours = {
         "time_zone": "Europe/Berlin",
-        "windows": [{"days": ["sunday"], "begins": "02:00", "ends": "03:00"}],
+        "windows": [{"days": ["sunday"], "start": "02:00", "end": "03:00"}],
     }
     # On 2026-03-29 the clock goes from 02:00 to 03:00; on 2026-10-25 it shows 02:30 twice.
     assert [permitted(hours, 2026, 3, 29, 0, 59), permitted(hours, 2026, 3, 29, 1, 0)] == [False, False]

@@ -31,14 +31,18 @@ def reply(hospital: Hospital, trained: Tensors = PARENT, parent: Tensors = PAREN
     """Return the adapter that leaves when a new process has trained `trained`."""
     guard = hospital.guard(**errand)
     guard.admit(hospital.spec)
-    guard.consented(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
-    guard.begin(24)
+    guard.drop_withdrawn(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
+    guard.begin_work(24)
     return MANIFEST.encode(guard.release_result(parent, SiteResult(adapter=trained)).adapter or {})
 
 
 def charges(hospital: Hospital) -> list[float]:
     entries = [row.entry for row in read_rows(hospital.state)]
-    return [each.release.mu_squared for each in entries if isinstance(each, EgressEvent) and each.release]
+    return [
+        each.privacy_cost.mu_squared
+        for each in entries
+        if isinstance(each, EgressEvent) and each.privacy_cost
+    ]
 
 
 @pytest.mark.parametrize("first", UPDATES)
@@ -76,7 +80,7 @@ def test_an_update_from_before_a_withdrawal_is_never_resent(hospital: Hospital) 
     before = reply(hospital)
     record = read_records(hospital.folder / "train.jsonl", hospital.spec.data)[0]
     with consent.open_ledger(hospital.state) as book:
-        book.withdraw(book.hashes([record.messages]), 0)
+        book.withdraw(book.hash_records([record.messages]), 0)
     after = reply(hospital)
     assert (after != before, reply(hospital) == after) == (True, True)
     assert charges(hospital) == [1.0, 1.0, 0.0]
@@ -93,7 +97,7 @@ def test_an_update_that_was_stored_but_not_logged_is_charged_at_the_retry(
 
     guard = hospital.guard()
     guard.admit(hospital.spec)
-    guard.begin(24)
+    guard.begin_work(24)
     with monkeypatch.context() as patch:
         patch.setattr(EgressLog, "append", die)
         with pytest.raises(Killed):

@@ -94,7 +94,7 @@ def hospital(site: Kit, tmp_path: Path) -> HospitalSettings:
     (tmp_path / "data").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
         (tmp_path / "data" / name).write_text('{"text": "a \\"messages\\": b", "label": "a"}\n')
-    values = {"name": "hospital-1", "network": "aurora", "authority": "00" * 32, "data_folder": "data"}
+    values = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "data"}
     return init_hospital(tmp_path / "hospital.toml", render_settings(values))
 
 
@@ -113,7 +113,7 @@ def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) 
 @pytest.mark.parametrize("role", list(Role))
 def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> None:
     kit = make_kit(tmp_path / "kit", role)
-    kit.set_up()
+    kit.write_local_config()
     permissions = json.loads((kit.folder / "local" / "authorization.json").read_bytes())["permissions"]
     for rights in permissions.values():
         assert {right: rights[right] for right in ("byoc", "shell_commands", "operate")} == {
@@ -124,7 +124,7 @@ def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> No
 
 
 def test_a_site_runs_our_executor_alone_and_keeps_its_logs(site: Kit) -> None:
-    site.set_up()
+    site.write_local_config()
     resources = json.loads((site.folder / "local" / "resources.json").read_bytes())
     assert resources["class_allow_list"] == ["tier_local.job.executor.HospitalExecutor"]
     assert resources["allow_log_streaming"] is False
@@ -135,7 +135,7 @@ def test_a_site_runs_our_executor_alone_and_keeps_its_logs(site: Kit) -> None:
 
 def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -> None:
     kit = make_kit(tmp_path / "kit", Role.SERVER)
-    kit.set_up()
+    kit.write_local_config()
     resources = json.loads((kit.folder / "local" / "resources.json").read_bytes())
     assert resources["class_allow_list"] == ["tier_local.job.controller.InnerRoundController"]
     assert "/shared" not in json.dumps(resources)
