@@ -11,11 +11,11 @@ class SetupError(TierGlobalError):
     """A file or a setting that a process needs is missing or wrong."""
 
 
-class UnsafeKeyFile(SetupError):
+class UnsafeKeyFileError(SetupError):
     """A key file can be read by others than its owner, or does not hold a key."""
 
 
-class BundleRefused(TierGlobalError):
+class BundleRefusedError(TierGlobalError):
     """A run came with an app bundle that is not allowed here; ``digest`` is its SHA-256."""
 
     def __init__(self, digest: str, allowed: Collection[str]) -> None:
@@ -23,15 +23,15 @@ class BundleRefused(TierGlobalError):
         self.digest = digest
 
 
-class MalformedExchange(TierGlobalError):
+class MalformedMessageError(TierGlobalError):
     """A Flower message does not hold a request or reply of the protocol."""
 
 
-class ChainUnavailable(TierGlobalError):
+class ChainUnavailableError(TierGlobalError):
     """The chain could not be asked, or gave an answer that cannot be read; trying again may help."""
 
 
-class InnerJobFailed(TierGlobalError):
+class InnerJobError(TierGlobalError):
     """The network's inner job ended without a usable result.
 
     ``code`` and message are for the hub too; ``detail``, the inner tier's own sentence, is for the operator.
@@ -44,13 +44,13 @@ class InnerJobFailed(TierGlobalError):
         self.detail = detail or reason
 
 
-class InnerJobLate(InnerJobFailed):
+class InnerJobTimeoutError(InnerJobError):
     """The network's inner job did not end before its deadline."""
 
     code = "too_late"
 
 
-class InnerJobRefused(InnerJobFailed):
+class InnerJobRefusedError(InnerJobError):
     """A hospital's policy forbids the work by a rule."""
 
     code = "policy_refused"
@@ -59,7 +59,7 @@ class InnerJobRefused(InnerJobFailed):
         super().__init__(f"policy rule {rule}", detail)
 
 
-class NodeRefusal(TierGlobalError):
+class NodeRefusalError(TierGlobalError):
     """A node will not do what it was asked.
 
     ``code`` is machine-readable, and the message is fit for the eyes of the hub: no path, no figure of a
@@ -71,5 +71,5 @@ class NodeRefusal(TierGlobalError):
         self.code = code
 
 
-class RoundOverdue(TierGlobalError):
+class RoundOverdueError(TierGlobalError):
     """The round's phase is past its deadline, and nobody moves the round on."""

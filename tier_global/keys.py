@@ -6,7 +6,7 @@ from pathlib import Path
 from collegium.chain import key_file
 from collegium.system.files import atomic_write, partial_path
 from contracts.protocol.signatures import address_of, new_private_key
-from tier_global.errors import UnsafeKeyFile
+from tier_global.errors import UnsafeKeyFileError
 
 
 class SigningKey:
@@ -36,9 +36,9 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
     try:
         return SigningKey(key_file.read_key(path), wallet)
     except key_file.ChainKeyError as error:
-        raise UnsafeKeyFile(str(error)) from error
+        raise UnsafeKeyFileError(str(error)) from error
     except ValueError:
-        raise UnsafeKeyFile(f"the key file {path} holds a number that is no private key") from None
+        raise UnsafeKeyFileError(f"the key file {path} holds a number that is no private key") from None
 
 
 def require_private(path: Path) -> None:
@@ -50,9 +50,9 @@ def require_private(path: Path) -> None:
     try:
         key_file.require_private(path, path.stat())
     except key_file.ChainKeyError as error:
-        raise UnsafeKeyFile(str(error)) from error
+        raise UnsafeKeyFileError(str(error)) from error
     except OSError as error:
-        raise UnsafeKeyFile(f"the key file {path} cannot be read: {error.strerror}") from error
+        raise UnsafeKeyFileError(f"the key file {path} cannot be read: {error.strerror}") from error
 
 
 def create_key(path: Path) -> SigningKey:
@@ -68,7 +68,7 @@ def create_key(path: Path) -> SigningKey:
         # Not a rename, which would overwrite; and no file is ever there without its key.
         os.link(beside, path)
     except FileExistsError as error:
-        raise UnsafeKeyFile(f"{path} exists already; a key is never overwritten") from error
+        raise UnsafeKeyFileError(f"{path} exists already; a key is never overwritten") from error
     finally:
         beside.unlink(missing_ok=True)
     return key

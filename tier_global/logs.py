@@ -7,18 +7,18 @@ from types import TracebackType
 from contracts.sanitize import printable, shortened
 
 
-def show_logs() -> None:
+def configure_logging() -> None:
     """Print our own log. Flower's logger and those of the libraries keep their own settings."""
     logger = logging.getLogger("collegium")
     if not logger.handlers:
         handler = logging.StreamHandler(sys.stdout)
-        handler.setFormatter(BoundedFormatter("%(asctime)s %(name)s: %(message)s"))
+        handler.setFormatter(SanitizingFormatter("%(asctime)s %(name)s: %(message)s"))
         logger.addHandler(handler)
     logger.setLevel(logging.INFO)
     logger.propagate = False
 
 
-class BoundedFormatter(logging.Formatter):
+class SanitizingFormatter(logging.Formatter):
     """Entries of a bounded length. Nobody's words begin a line: tracebacks are indented."""
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802

@@ -1,4 +1,4 @@
-"""Whom the SuperLink knows, by a request of our own (``tier_global.superlink.daemon.Roll``)."""
+"""Whom the SuperLink knows, by a request of our own (``tier_global.superlink.daemon.NodeListEndpoint``)."""
 
 import ssl
 import tomllib

@@ -95,7 +95,7 @@ def init(
         # Not where node.toml says: the node's user may have written that.
         if server_user is not None and summary.server_kit == home / node_setup.SERVER_KIT:
             chown_subfolder(home, node_setup.SERVER_KIT, server_user)
-        texts = units.render_node_units(settings_file, summary.server_kit, summary.authority_folder)
+        texts = units.render_node_units(settings_file, summary.server_kit, summary.ca_folder)
         if is_system_install:
             units.write_units(texts, SYSTEM_UNIT_FOLDER)
         else:

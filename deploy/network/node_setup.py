@@ -25,7 +25,7 @@ from deploy.network.machine import Failure, run_as_owner
 from tier_global.cli.doctor import describe_council
 from tier_global.cli.enrolment import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
-from tier_global.errors import ChainUnavailable, SetupError, TierGlobalError
+from tier_global.errors import ChainUnavailableError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
@@ -76,7 +76,7 @@ class NodeSummary:
     authority: str | None
     """Its fingerprint."""
     server_kit: Path | None
-    authority_folder: Path | None
+    ca_folder: Path | None
 
 
 def set_up_node(
@@ -101,7 +101,7 @@ def set_up_node(
         council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
         if invite is not None:
             _enrol(config, invite, owner)
-        authority, enrolled = config.authority_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
+        authority, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
         return NodeSummary(
             network=network.name,
             enrolment=enrolled["enrolment"],
@@ -112,7 +112,7 @@ def set_up_node(
             deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
             authority=provision.read_ca_fingerprint(authority) if authority and authority.exists() else None,
             server_kit=config.server_kit,
-            authority_folder=authority,
+            ca_folder=authority,
         )
 
 
@@ -173,9 +173,9 @@ def _sign_request(authority: Path, name: str, request: bytes, fingerprint: str) 
 
 def _ca_folder(settings_file: Path) -> Path:
     with _as_failures():
-        folder = NodeConfig.load(settings_file).authority_folder
+        folder = NodeConfig.load(settings_file).ca_folder
     if folder is None:
-        raise Failure(f"{settings_file} names no authority_folder")
+        raise Failure(f"{settings_file} names no ca_folder")
     return folder
 
 
@@ -218,7 +218,7 @@ def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any
     }
     network = {"name": invite.network, **options.network}
     if options.server is not None:
-        settings |= {"server_kit": SERVER_KIT, "authority_folder": CA_FOLDER}
+        settings |= {"server_kit": SERVER_KIT, "ca_folder": CA_FOLDER}
         network |= {"environment": "production", "admin_kit": ADMIN_KIT}
     for site in network["sites"]:
         provision.check_site_name(site["name"])
@@ -269,7 +269,7 @@ def _server_fingerprint(config: NodeConfig) -> str:
 def _as_failures() -> Iterator[None]:
     try:
         yield
-    except ChainUnavailable as error:
+    except ChainUnavailableError as error:
         raise Failure(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
     except TierGlobalError as error:
         raise Failure(

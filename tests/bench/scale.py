@@ -205,7 +205,7 @@ def _write_node(hub: Consortium, folder: Path, network: Network) -> Path:
         rpc_url=hub.anvil.rpc_url,
         deployment_file=str(folder / "deployment.json"),
         inner_command=[sys.executable, str(Path(__file__).with_name("_scale_network.py"))],
-        declares_status=False,
+        reports_status=False,
         allowed_bundles=[installed_bundle()],
         network={"step": 0.1 + network.value / 1e6},
     )

@@ -23,7 +23,7 @@ from orchestrator.chain.rpc_health.endpoint import open_witnesses
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 HABITS = {
@@ -41,7 +41,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
     at, reader = world.deployment, open_reader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
     (witness,) = open_witnesses(EndpointPool([url]), at, timeout_s=60)
-    with pytest.raises(NodeRefusal, match="no task 99"):
+    with pytest.raises(NodeRefusalError, match="no task 99"):
         node.task(99)
     return {
         "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],

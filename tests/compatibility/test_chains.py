@@ -13,7 +13,7 @@ from tests.chain.provider import AWKWARD, KEY, Habits, running_provider
 from tests.compatibility.hardhat_node import hardhat_chain
 from tests.faults.hub import TASK, eventually
 from tests.faults.scene import Scene, opened_scene
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 PROVIDERS = {
@@ -38,7 +38,7 @@ def play_a_round(scene: Scene, url: str) -> None:
         node = JsonRpcChainView(url, hub.deployment)
         assert node.round(TASK, 1).phase is Phase.FINAL
         assert node.approved_policy_digest(TASK, hub.networks[0].address)
-        with pytest.raises(NodeRefusal, match="no task 2"):
+        with pytest.raises(NodeRefusalError, match="no task 2"):
             node.task(2)
         store = FolderSource(hub.settings.artifact_folder)
         verdict = verify_task([url, scene.chain.anvil.rpc_url], store, hub.deployment, TASK)

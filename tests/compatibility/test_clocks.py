@@ -17,7 +17,7 @@ from tests.faults.scene import Scene
 from tests.integration.deploy.hub.test_proxy import activated, calling, register
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import DELIVERY_MARGIN_S, NodeChecks
 
@@ -39,7 +39,7 @@ def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
         checks.require_in_time(facts)
         left_s = checks.work_deadline_unix_s(facts) - time.time()
         assert left_s == pytest.approx(120 - DELIVERY_MARGIN_S, abs=SLACK_S)
-        with pytest.raises(NodeRefusal, match="has passed"):
+        with pytest.raises(NodeRefusalError, match="has passed"):
             checks.require_in_time(replace(facts, deadline_unix_s=int(true_time()) - SLACK_S))
         (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
     assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")

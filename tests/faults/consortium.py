@@ -136,7 +136,7 @@ def write_node(everything: Consortium, network: Network) -> None:
         "state_folder": "state",
         "network": {"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"},
         "inner_command": [sys.executable, str(INNER_DOUBLE)],
-        "declares_status": False,
+        "reports_status": False,
         "allowed_bundles": [installed_bundle()],
     }
     set_settings(folder / "node.toml", **config)

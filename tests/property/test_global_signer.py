@@ -13,9 +13,9 @@ from contracts.protocol.messages import Proposal
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView
 from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
-from tier_global.signer.rules import RuledSigner, SignedRecord
+from tier_global.signer.rules import SignatureLog, ValidatingSigner
 from tier_global.signer.signing import KeySigner
-from tier_global.signer.unix_socket import answer
+from tier_global.signer.unix_socket import handle_request
 
 DIGESTS = st.sampled_from(["0x" + f"{number:02x}" * 32 for number in range(3)])
 JSON = st.recursive(
@@ -44,7 +44,7 @@ class OneRound(SimRound):
             JSON.map(lambda value: json.dumps(value).encode()),
             st.fixed_dictionaries(
                 {
-                    "ask": st.sampled_from(
+                    "kind": st.sampled_from(
                         ["proposal", "commit", "attestation", "identify", "digest", "address"]
                     ),
                     "message": st.fixed_dictionaries(
@@ -85,9 +85,11 @@ def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> 
                 if isinstance(message["node"], int):
                     message["node"] = addresses[message["node"] % len(addresses)]
                 data = json.dumps(question | {"message": message}).encode()
-            with SignedRecord(Path(folder) / "signed.sqlite") as record:
-                signer = RuledSigner(KeySigner(key.address, key, DOMAIN), DOMAIN, chain, sim.clock, record)
-                reply = answer(data, signer)
+            with SignatureLog(Path(folder) / "signed.sqlite") as record:
+                signer = ValidatingSigner(
+                    KeySigner(key.address, key, DOMAIN), DOMAIN, chain, sim.clock, record
+                )
+                reply = handle_request(data, signer)
             if reply.signature is not None:
                 proposal = Proposal.parse(json.loads(data)["message"])
                 proposal.require_signer(DOMAIN, reply.signature, key.address)

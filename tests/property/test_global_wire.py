@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
-from tier_global.errors import MalformedExchange
+from tier_global.errors import MalformedMessageError
 from tier_global.flower.wire import decode_request
 from tier_global.rounds.scoring import improvement_micronats
 
@@ -18,7 +18,7 @@ losses_nats = st.floats(min_value=-1e9, max_value=1e9) | st.just(math.nan) | st.
 def test_any_header_is_read_or_refused(header: str, parts: dict[str, bytes]) -> None:
     try:
         decode_request(RecordDict({"message": ConfigRecord({**parts, "json": header})}))
-    except MalformedExchange:
+    except MalformedMessageError:
         return
 
 

@@ -48,15 +48,15 @@ from tests.support.api_examples import round_of
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
-from tier_global.coordinator.mailbox import Arrival
+from tier_global.coordinator.mailbox import Delivery
 from tier_global.keys import SigningKey
-from tier_global.node.database import NodeRecord, StoredVote
-from tier_global.node.inner import InnerJob, Trained
+from tier_global.node.database import NodeDatabase, StoredVote
+from tier_global.node.inner import InnerJob, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
 from tier_global.rounds.exchange import Reply, Request
-from tier_global.rounds.hub_client import AbsenceNote
-from tier_global.rounds.stages import PHASE_OF, Stage
+from tier_global.rounds.hub_client import NodeAbsence
+from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import KeySigner
 
 TASK, ROUND = 1, 1
@@ -327,7 +327,7 @@ class SimHub:
 
     def __init__(self, chain: SimRound) -> None:
         self.chain = chain
-        self.handed_in: list[Proposal | Opening | Commit | Reveal | Attestation] = []
+        self.submitted: list[Proposal | Opening | Commit | Reveal | Attestation] = []
         self.held: dict[str, Opening] = {}
         """The openings that it sends by itself."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
@@ -391,7 +391,7 @@ class SimHub:
         self.chain.attestations[attestation.node] = attestation
 
     def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
         self.absences[phase] = {note.node: note.reason for note in notes}
 
@@ -400,7 +400,7 @@ class SimHub:
             raise HubRejectedError(self.chain.phase.label, 409, "wrong_phase")
         if message.context != self.chain.context:
             raise HubRejectedError(message.context, 409, "wrong_context")
-        self.handed_in.append(message)
+        self.submitted.append(message)
 
 
 def level_of(data: bytes) -> float:
@@ -425,7 +425,7 @@ class SimInner:
         self.evaluated: list[str] = []
         self.asked: list[InnerJob] = []
 
-    def train(self, job: InnerJob) -> Trained:
+    def train(self, job: InnerJob) -> TrainingResult:
         self.asked.append(job)
         self.crash.at("before the work")
         self.jobs["train"] += 1
@@ -434,7 +434,7 @@ class SimInner:
             1000 * self.seed + self.jobs["train"], level_of(job.parent.read_bytes()) + self.step
         )
         self.crash.at("after the work")
-        return Trained(adapter=adapter, report=b'{"kind": "train"}')
+        return TrainingResult(adapter=adapter, report=b'{"kind": "train"}')
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
         self.asked.append(job)
@@ -460,7 +460,7 @@ class CrashPlan:
             raise Crash(point)
 
 
-class CrashingRecord(NodeRecord):
+class CrashingDatabase(NodeDatabase):
     """A record whose process can die right before and right after it stores something."""
 
     def __init__(self, path: Path, crash: CrashPlan) -> None:
@@ -489,7 +489,7 @@ class SimNode:
 
     def answer(self, request: Request, chain: SimRound) -> Reply:
         """One request in one process."""
-        with CrashingRecord(self.folder / "record.sqlite", self.crash) as record:
+        with CrashingDatabase(self.folder / "node.sqlite", self.crash) as record:
             node = Node(
                 KeySigner(self.address, self.key, DOMAIN),
                 chain,
@@ -501,7 +501,7 @@ class SimNode:
                 self.folder,
                 self.clock,
             )
-            reply = node.answer(request)
+            reply = node.handle(request)
         self.crash.at("before the reply")
         self.replies.append(reply)
         return reply
@@ -515,7 +515,7 @@ class SimNode:
         return self._vote().reveal.salt
 
     def _vote(self) -> StoredVote:
-        with closing(sqlite3.connect(self.folder / "record.sqlite")) as connection:
+        with closing(sqlite3.connect(self.folder / "node.sqlite")) as connection:
             ((body,),) = connection.execute("SELECT body FROM answers WHERE kind = 'vote'")
         return StoredVote.model_validate_json(body)
 
@@ -535,27 +535,27 @@ class SimMailbox:
 
     def send(self, request: Request, to: int) -> str:
         self._letters += 1
-        letter = f"letter {self._letters}"
+        message_id = f"letter {self._letters}"
         self.sent.append((to, request))
-        self._queues.setdefault(to, deque()).append((letter, request, self.sim.clock.now_unix_s()))
-        return letter
+        self._queues.setdefault(to, deque()).append((message_id, request, self.sim.clock.now_unix_s()))
+        return message_id
 
-    def collect(self) -> list[Arrival]:
-        arrivals = []
+    def collect(self) -> list[Delivery]:
+        deliveries = []
         for connection in list(self.sim.connections):
             queue = self._queues.get(connection)
             if queue and not self._holds(queue[0]):
-                letter, request, _ = queue.popleft()
+                message_id, request, _ = queue.popleft()
                 # The letter was held here, while the other nodes went on; it is not held a second time.
                 with patch("tier_global.rounds.checks.HOLD_S", 0.0):
                     reply = self.sim.run(connection, request)
                 if reply is not None:
-                    arrivals.append(Arrival(letter, reply))
-        return arrivals
+                    deliveries.append(Delivery(message_id, reply))
+        return deliveries
 
     def _holds(self, entry: tuple[str, Request, float]) -> bool:
         _, request, sent_unix_s = entry
-        wanted = PHASE_OF.get(Stage(request.stage))
+        wanted = STAGE_PHASES.get(Stage(request.stage))
         early = wanted is not None and self.sim.chain.phase + 1 == wanted
         return early and self.sim.clock.now_unix_s() - sent_unix_s < HOLD_S
 
@@ -570,17 +570,17 @@ class SimJournal:
         self.entries.append(entry)
 
 
-class SimBook:
+class SimNodeIdCache:
     """Outlives the coordinators."""
 
     def __init__(self) -> None:
-        self.node_of: dict[int, str] = {}
+        self.nodes_by_connection: dict[int, str] = {}
 
     def read(self) -> dict[int, str]:
-        return dict(self.node_of)
+        return dict(self.nodes_by_connection)
 
-    def write(self, node_of: Mapping[int, str]) -> None:
-        self.node_of = dict(node_of)
+    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
+        self.nodes_by_connection = dict(nodes_by_connection)
 
 
 class CoordinatorKilled(BaseException):
@@ -614,7 +614,7 @@ class Sim:
         self.registered_only = False
         self._next_connection = nodes + 1
         self.journal = SimJournal()
-        self.book = SimBook()
+        self.node_id_cache = SimNodeIdCache()
         self.ticks = 0
         self.kill_coordinator_at: set[int] = set()
         self.mailbox = SimMailbox(self)
@@ -647,7 +647,7 @@ class Sim:
                 domain=DOMAIN,
                 clock=TickingClock(self),
                 journal=self.journal,
-                book=self.book,
+                node_id_cache=self.node_id_cache,
                 folder=Path(mkdtemp(dir=self.folder)),
                 registered_only=self.registered_only,
             )

@@ -55,9 +55,9 @@ def start(
     """Run signer, SuperNode and the network's server until stopped; what dies is started again."""
     with handle_errors(as_json=False):
         from tier_global.cli.start import run_node
-        from tier_global.logs import show_logs
+        from tier_global.logs import configure_logging
 
-        show_logs()
+        configure_logging()
         exit_code = run_node(config, only or list(NodePart), parent)
     raise typer.Exit(exit_code)
 
@@ -70,19 +70,19 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
 
     from collegium.system.parent_process import die_with_parent
     from tier_global.cli.settings import open_settings
-    from tier_global.logs import show_logs
+    from tier_global.logs import configure_logging
     from tier_global.node.factory import open_signer
-    from tier_global.signer.unix_socket import listening, serve
+    from tier_global.signer.unix_socket import listen, serve
 
     with handle_errors(as_json=False), suppress(KeyboardInterrupt):
         settings = open_settings(config)
         if settings.signer_socket is None:
             fail(ExitCode.BAD_INPUT, f"{settings.file} names no signer_socket", as_json=False)
-        show_logs()
+        configure_logging()
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         if parent is not None:
             die_with_parent(parent)
-        with open_signer(settings) as ruled, listening(settings.signer_socket) as server:
+        with open_signer(settings) as ruled, listen(settings.signer_socket) as server:
             typer.echo(f"signing for {ruled.node} with {ruled.address()}", err=True)
             serve(server, ruled)
 
@@ -97,14 +97,14 @@ def report_status(config: ConfigOption = None, parent: ParentOption = None) -> N
     from tier_global.cli.declaring import report_forever
     from tier_global.cli.settings import open_settings
     from tier_global.errors import SetupError
-    from tier_global.logs import show_logs
+    from tier_global.logs import configure_logging
 
     try:
         settings = open_settings(config)
     except SetupError as error:
         # Not as bad input, which would end the whole node.
         fail(ExitCode.FAILED, str(error), as_json=False)
-    show_logs()
+    configure_logging()
     with suppress(KeyboardInterrupt):
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         if parent is not None:
@@ -134,7 +134,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         f"on chain: {found.on_chain}",
         *(
             f"{answer.stored_at}  task {answer.task}, round {answer.round}: {answer.kind}"
-            for answer in found.answers
+            for answer in found.replies
         ),
         *(
             f"{failure.failed_at}  task {failure.task}, round {failure.round}: "

@@ -18,13 +18,13 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import shown
 from tier_global.cli.hub_link import request_token
-from tier_global.errors import InnerJobFailed, TierGlobalError
+from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
-from tier_global.node.factory import transport_of
-from tier_global.node.heartbeat import NEWS_FOLDER, news_of
+from tier_global.node.factory import build_hub_transport
+from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.inner import InnerProcess
-from tier_global.supernode.message_sandbox import confinement_of
+from tier_global.supernode.message_sandbox import build_node_sandbox
 
 POLL_INTERVAL_S = 30.0
 """Between two looks at the news. With ``SUMMARY_INTERVAL_S`` it keeps a node within the hub's changes of a day."""
@@ -45,11 +45,11 @@ class StatusReporter:
         self,
         node: str,
         query_status: Callable[[], NetworkStatus],
-        news_folder: Path,
+        heartbeat_folder: Path,
         sign_in: Callable[[], Client],
         clock: Clock,
     ) -> None:
-        self._node, self._query_status, self._news_folder = node, query_status, news_folder
+        self._node, self._query_status, self._news_folder = node, query_status, heartbeat_folder
         self._sign_in, self._clock = sign_in, clock
         self._hub: Client | None = None
         self._observed: NetworkStatus | None = None
@@ -67,7 +67,7 @@ class StatusReporter:
             self._report(now_s)
             self._backoff_s = POLL_INTERVAL_S
         except (HubError, TierGlobalError, ProtocolError, OSError) as error:
-            why = error.detail if isinstance(error, InnerJobFailed) else str(error)
+            why = error.detail if isinstance(error, InnerJobError) else str(error)
             log.warning("the node's status is not declared: %s", shown(why))
             self._reported = None
             if isinstance(error, HubError) and error.status == HTTPStatus.UNAUTHORIZED:
@@ -97,7 +97,7 @@ class StatusReporter:
                 self._hub.close()
             # All summaries again, for a hub that was restored from a backup.
             self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
-        news = {site.name: news_of(self._news_folder, site.name) for site in self._observed.sites}
+        news = {site.name: load_heartbeat(self._news_folder, site.name) for site in self._observed.sites}
         status = merge_heartbeats(self._observed, news, self._clock.now_unix_s())
         if status != self._reported:
             self._hub.report_sites(self._node, status)
@@ -132,11 +132,11 @@ def merge_heartbeats(
 
 
 def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
-    """Ask the inner tier, which reaches no more of the machine than in a round. Raises InnerJobFailed."""
+    """Ask the inner tier, which reaches no more of the machine than in a round. Raises InnerJobError."""
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
         inner = ["env", f"TMPDIR={name}", *(config.inner_command or INNER_COMMAND)]
-        command = confinement_of(config, Path(name)).command(inner)
+        command = build_node_sandbox(config, Path(name)).command(inner)
         # No log: this process is not confined, and writes nothing where those that are can lay links.
         return InnerProcess(command, config.file, Path(os.devnull), SystemClock()).status(Path(name))
 
@@ -146,12 +146,12 @@ def report_forever(config: NodeConfig) -> NoReturn:
 
     def sign_in() -> Client:
         token = request_token(config, read_key(config.key_file, config.wallet))
-        return Client(config.hub_url, token, transport=transport_of(config))
+        return Client(config.hub_url, token, transport=build_hub_transport(config))
 
     clock = SystemClock()
-    news_folder = config.state_folder / NEWS_FOLDER
+    heartbeat_folder = config.state_folder / HEARTBEAT_FOLDER
     reporter = StatusReporter(
-        config.address, lambda: query_status_in_sandbox(config), news_folder, sign_in, clock
+        config.address, lambda: query_status_in_sandbox(config), heartbeat_folder, sign_in, clock
     )
     while True:
         reporter.run_once()

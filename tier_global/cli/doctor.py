@@ -26,12 +26,12 @@ from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, request_token
 from tier_global.cli.membership import load_signing_key
-from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError, TierGlobalError
+from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import inner_of, read_deployment, signer_of, transport_of
+from tier_global.node.factory import build_hub_transport, build_inner_process, build_signer, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.supernode.supervisor import is_running, require_free
 
@@ -69,7 +69,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
             found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
         else:
             found.append(ok("admission", f"{config.address} is in group {facts.group}"))
-    except ChainUnavailable as error:
+    except ChainUnavailableError as error:
         found.append(failed("council", f"{error}; rpc_url is in {config.file}"))
     if with_hub:
         try:
@@ -78,7 +78,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
-    return [*found, *inner_of(config).checks(spec, must_run=must_run)]
+    return [*found, *build_inner_process(config).checks(spec, must_run=must_run)]
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
@@ -90,7 +90,7 @@ def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
 
 
 def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
-    """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailable."""
+    """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailableError."""
     members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
     threshold = chain.read(int, "Council", "threshold")
     return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
@@ -108,14 +108,14 @@ def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
         if not is_running(config):
             require_free(config)
             return None
-        signer_of(config, deployment, _TIMEOUT_S).address()
-    except (SetupError, NodeRefusal) as error:
+        build_signer(config, deployment, _TIMEOUT_S).address()
+    except (SetupError, NodeRefusalError) as error:
         return failed("node", str(error))
     return ok("node", "it runs")
 
 
 def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
-    with open_client(timeout_s=_TIMEOUT_S, transport=transport_of(config)) as client:
+    with open_client(timeout_s=_TIMEOUT_S, transport=build_hub_transport(config)) as client:
         sent_unix_s = time.time()
         with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as response:
             received_unix_s = time.time()
@@ -139,7 +139,7 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
             )
         if config.flower_key_file is not None:
             public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
-            yield _check_superlink(client, config.link_url, public_key.decode(), is_admitted)
+            yield _check_superlink(client, config.effective_superlink_url, public_key.decode(), is_admitted)
 
 
 def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check:

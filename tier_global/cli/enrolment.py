@@ -9,7 +9,7 @@ from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
 from tier_global.cli.hub_link import connect_hub
 from tier_global.cli.membership import load_signing_key
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
@@ -22,11 +22,11 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
     The same again gives the same. ``certificate`` is the fingerprint of the network's server.
 
     Raises:
-        NodeRefusal: the key is not the account's.
+        NodeRefusalError: the key is not the account's.
         SetupError, HubRejectedError, HubUnavailableError: a file is wrong, or the hub does not take it.
     """
     if account.address != config.address:
-        raise NodeRefusal(
+        raise NodeRefusalError(
             "wrong_key",
             f"this is signed by the node's own account, {config.address}, and the key is "
             f"{account.address}'s; name the file of the account's key with --owner-key-file",

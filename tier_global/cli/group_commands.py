@@ -123,11 +123,13 @@ def transfer(
 
 
 def _read_group(chain: "JsonRpcChainView", node: str) -> Group:
-    from tier_global.errors import NodeRefusal
+    from tier_global.errors import NodeRefusalError
 
     group = chain.node(node).group
     if group == 0:
-        raise NodeRefusal("not_admitted", f"{node} has no group yet; wait until the council has admitted it")
+        raise NodeRefusalError(
+            "not_admitted", f"{node} has no group yet; wait until the council has admitted it"
+        )
     return Group(
         group=group,
         owner=chain.read(str, "Registry", "ownerOf", group),
@@ -152,7 +154,7 @@ def _send(
     from contracts.protocol.views import calldata
     from tier_global.cli.settings import open_settings
     from tier_global.cli.transaction import transact
-    from tier_global.errors import NodeRefusal
+    from tier_global.errors import NodeRefusalError
     from tier_global.keys import read_key
     from tier_global.node.factory import read_deployment
     from tier_global.rounds.chain_view import JsonRpcChainView
@@ -160,7 +162,9 @@ def _send(
     for address in addresses.values():
         # Pay that is sent to a mistyped address is lost.
         if is_checksum_formatted_address(address) and not is_checksum_address(address):
-            raise NodeRefusal("bad_checksum", f"{address} has a wrong checksum; check it for a typing error")
+            raise NodeRefusalError(
+                "bad_checksum", f"{address} has a wrong checksum; check it for a typing error"
+            )
     # These are the caller's files, so they are read before root switches to the node's user.
     owner_key = None if owner_key_file is None else read_key(owner_key_file)
     payer_key = None if payer_key_file is None else read_key(payer_key_file)
@@ -171,7 +175,7 @@ def _send(
 
     group = _read_group(chain, settings.address)
     if owner_key.address != group.owner:
-        raise NodeRefusal(
+        raise NodeRefusalError(
             "not_owner",
             f"group {group.group} is owned by {group.owner}, but the key is that of {owner_key.address}; "
             "pass the key of the owner's account with --owner-key-file",
@@ -191,5 +195,5 @@ def _send(
         transact(chain.rpc, deployment.chain_id, deployment.registry, data, payer_key or owner_key)
     except ContractRevertError as error:
         remedy = _REMEDIES.get(error.reason, "check the group with `collegium node group show`")
-        raise NodeRefusal("chain_refused", f"the registry refused ({error.reason}): {remedy}") from error
+        raise NodeRefusalError("chain_refused", f"the registry refused ({error.reason}): {remedy}") from error
     return _read_group(chain, settings.address)

@@ -76,7 +76,7 @@ def approve(
     """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
     from collegium.system.checks import all_pass, format_checks
     from tier_global.cli.membership import load_signing_key
-    from tier_global.node.factory import inner_of
+    from tier_global.node.factory import build_inner_process
 
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
         key = load_signing_key(settings)
@@ -89,7 +89,7 @@ def approve(
             typer.echo(format_checks(found), err=True)
             if not all_pass(found):
                 fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
-        policy = inner_of(settings).network_policy()
+        policy = build_inner_process(settings).network_policy()
         typer.echo(review.describe(), err=True)
         if not yes:
             typer.echo("Approve these terms? [y/N] ", err=True, nl=False)
@@ -203,11 +203,11 @@ def withdraw(
     with handle_errors(as_json):
         from collegium.client.api import Client
         from tier_global.cli.withdrawal import format_withdrawal, resolve_round
-        from tier_global.node.factory import transport_of
+        from tier_global.node.factory import build_hub_transport
 
         with (
             _signed_in(config) as (settings, token),
-            Client(settings.hub_url, token, transport=transport_of(settings)) as hub,
+            Client(settings.hub_url, token, transport=build_hub_transport(settings)) as hub,
         ):
             number, first = resolve_round(hub, task, first_round)
             found = hub.report_withdrawal(settings.address, task=number, first_round=first, records=records)

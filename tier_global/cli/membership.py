@@ -22,7 +22,7 @@ from contracts.protocol.views import calldata
 from contracts.sanitize import printable
 from contracts.task import TaskSpec
 from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
-from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
+from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.keys import SigningKey, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import read_deployment
@@ -84,7 +84,7 @@ class TaskReview:
 class Member:
     """A node and its way to the chain; ``relayer`` is the hub, or the key of an account that pays the gas.
 
-    Every method may raise NodeRefusal, ChainUnavailable, HubUnavailableError and HubRejectedError.
+    Every method may raise NodeRefusalError, ChainUnavailableError, HubUnavailableError and HubRejectedError.
     """
 
     address: str
@@ -107,14 +107,16 @@ class Member:
         """What there is to approve, if this node can. Raises InvalidTaskSpec, SetupError and OSError too."""
         facts = self.chain.task(task)
         if facts.is_over:
-            raise NodeRefusal("task_over", f"task {task} is over: no round of it will be opened any more")
+            raise NodeRefusalError(
+                "task_over", f"task {task} is over: no round of it will be opened any more"
+            )
         self._require_signing_key(key)
         node, terms, money = self.chain.node(self.address), facts.terms, None
         if not node.admitted:
-            raise NodeRefusal("not_admitted", f"{self.address} is dismissed")
+            raise NodeRefusalError("not_admitted", f"{self.address} is dismissed")
         if terms.has_money:
             if terms.gate != self.deployment.treasury:
-                raise NodeRefusal(
+                raise NodeRefusalError(
                     "foreign_gate",
                     f"the contract {terms.gate} decides who has a seat in task {task}, "
                     "and it is not the treasury of your deployment file",
@@ -127,7 +129,9 @@ class Member:
             )
         spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
         if spec.initial_adapter_digest != terms.initial_adapter_digest:
-            raise NodeRefusal("wrong_parent", f"task {task} starts from another adapter than its spec names")
+            raise NodeRefusalError(
+                "wrong_parent", f"task {task} starts from another adapter than its spec names"
+            )
         owner = self.chain.read(str, "Registry", "ownerOf", node.group)
         return TaskReview(
             task, printable(spec.name), terms, money, spec, None if owner == self.address else owner
@@ -151,7 +155,7 @@ class Member:
     def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
         """Take the approval of a task back, and wait until the chain shows it."""
         if self.address not in self.chain.task(task).approved:
-            raise NodeRefusal("not_approved", f"{self.address} does not approve task {task}")
+            raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
         self._require_signing_key(key)
         nonce = self.chain.read(int, "Tasks", "nonces", self.address)
         revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=expiry_unix_s)
@@ -168,7 +172,7 @@ class Member:
             if tasks[number].rounds_requested > tasks[number].rounds_closed:
                 facts = self.chain.round(number, tasks[number].rounds_requested)
                 if self.address in (*facts.proposers, *facts.voters):
-                    raise NodeRefusal(
+                    raise NodeRefusalError(
                         "has_a_seat",
                         f"the node has a seat in the open round of task {number}, and silence there can be a "
                         f"fault: leave after it, or at once by `collegium node revoke --task {number}`",
@@ -181,7 +185,7 @@ class Member:
         """Replace the signing key by the one with address ``signer``, and wait until the chain shows it."""
         self._require_owner(owner_key)
         if self.chain.node(self.address).signer == signer:
-            raise NodeRefusal("same_key", f"{signer} is this node's signing key already")
+            raise NodeRefusalError("same_key", f"{signer} is this node's signing key already")
         nonce = self.chain.read(int, "Registry", "nonces", self.address)
         rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=expiry_unix_s)
         self._submit(rotation, owner_key)
@@ -195,7 +199,7 @@ class Member:
             return self.relayer.spec_bytes(digest)
         data = file.read_bytes()
         if sha256_digest(data) != digest:
-            raise NodeRefusal("wrong_spec", f"{file} is not the spec {digest} that the terms name")
+            raise NodeRefusalError("wrong_spec", f"{file} is not the spec {digest} that the terms name")
         return data
 
     def _require_signing_key(self, key: SigningKey) -> None:
@@ -203,7 +207,7 @@ class Member:
 
     def _require_owner(self, key: SigningKey) -> None:
         if key.address != self.address:
-            raise NodeRefusal(
+            raise NodeRefusalError(
                 "wrong_key",
                 f"this is signed by the node's own account, {self.address}, and the key is {key.address}'s; "
                 "name the file of the account's key with --owner-key-file",
@@ -221,19 +225,21 @@ class Member:
         try:
             transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
         except ContractRevertError as error:
-            raise NodeRefusal("chain_refused", f"the chain refuses to {function}: {error.reason}") from error
+            raise NodeRefusalError(
+                "chain_refused", f"the chain refuses to {function}: {error.reason}"
+            ) from error
 
     def _wait_for_chain(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
         """The hub may take a message and never relay it."""
 
         def look() -> None:
             if not is_on_chain():
-                raise ChainUnavailable(
+                raise ChainUnavailableError(
                     f"the chain does not show the {kind} after {BLOCK_PATIENCE_S:.0f} s, so it does not hold "
                     "yet; run this again with --payer-key-file, which goes past the hub"
                 )
 
-        patiently(look, ChainUnavailable, BLOCK_PATIENCE_S)
+        patiently(look, ChainUnavailableError, BLOCK_PATIENCE_S)
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:

@@ -59,11 +59,11 @@ def handle_errors(as_json: bool) -> Iterator[None]:
     """What goes wrong becomes a sentence and an exit code."""
     from collegium.client.errors import HubRejectedError, HubUnavailableError
     from contracts.errors import ProtocolError
-    from tier_global.errors import NodeRefusal, SetupError, TierGlobalError
+    from tier_global.errors import NodeRefusalError, SetupError, TierGlobalError
 
     try:
         yield
-    except (HubRejectedError, NodeRefusal, ProtocolError) as error:
+    except (HubRejectedError, NodeRefusalError, ProtocolError) as error:
         fail(ExitCode.REFUSED, str(error), as_json)
     except SetupError as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)

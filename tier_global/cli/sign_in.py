@@ -10,7 +10,7 @@ from contracts.api.identity import ChallengeResponse, TokenSecretResponse
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn, domain_of
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
 
 _TIMEOUT_S = 20.0
@@ -26,17 +26,17 @@ def sign_in(
     """A token for the node's operator.
 
     Raises:
-        NodeRefusal: the hub asks for a signature that it could use elsewhere.
+        NodeRefusalError: the hub asks for a signature that it could use elsewhere.
         HubRejectedError, HubUnavailableError: the hub does not give a token.
     """
     with Session(url, None, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
         challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
         if domain_of(challenge.url) != domain_of(url):
-            raise NodeRefusal(
+            raise NodeRefusalError(
                 "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(challenge.url)}"
             )
         if abs(ahead_s := time.time() - challenge.issued_unix_s) > MAX_CLOCK_SKEW_S:
-            raise NodeRefusal("wrong_time", describe_clock_skew(f"the hub at {domain_of(url)}", ahead_s))
+            raise NodeRefusalError("wrong_time", describe_clock_skew(f"the hub at {domain_of(url)}", ahead_s))
         try:
             message = SignIn(
                 url=url,
@@ -49,6 +49,6 @@ def sign_in(
                 expires_unix_s=challenge.expires_unix_s,
             )
         except InvalidMessage as error:
-            raise NodeRefusal("bad_challenge", str(error)) from error
+            raise NodeRefusalError("bad_challenge", str(error)) from error
         body = {"nonce": challenge.nonce, "signature": message.sign(key.reveal())}
         return parse_response(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

@@ -15,7 +15,7 @@ from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
-from tier_global.node.factory import open_record, read_deployment
+from tier_global.node.factory import open_node_database, read_deployment
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_confinement
 from tier_global.supernode.supervisor import keep_up, require_free, running_alone, supernode_commands
 
@@ -50,7 +50,7 @@ def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None
         commands["the signer"] = _node_command("signer", config.file)
     # It signs in, so it runs beside whichever part has the key.
     if (
-        config.declares_status
+        config.reports_status
         and (NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER) in parts
     ):
         commands["what declares the status"] = _node_command("declare", config.file)
@@ -69,7 +69,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
     if config.flower_key_file is not None:
         public_flower_key(config.flower_key_file)
     require_free(config)
-    open_record(config).close()
+    open_node_database(config).close()
     scratch_folder = make_scratch_folder(config)
     environment = os.environ | {
         CONFIG_VARIABLE: str(config.file),

@@ -7,11 +7,11 @@ from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, 
 from contracts.protocol.phase import Phase
 from contracts.protocol.views import RoundView, calldata
 from tier_global.cli.transaction import transact
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.database import NodeRecord, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.factory import open_record, read_deployment, signer_of
+from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.factory import build_signer, open_node_database, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "reveal", Attestation: "attest"}
@@ -31,29 +31,33 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     """Send the answer in a transaction of ``payer``, and wait for its block.
 
     Raises:
-        NodeRefusal: there is no such answer, or the signer or the contract refuses it.
-        ChainUnavailable: the endpoint does not answer, or does not take the transaction.
+        NodeRefusalError: there is no such answer, or the signer or the contract refuses it.
+        ChainUnavailableError: the endpoint does not answer, or does not take the transaction.
         SetupError: a file that the configuration names is missing or wrong.
     """
     deployment = read_deployment(config)
     chain = JsonRpcChainView(config.rpc_url, deployment)
     round_number = chain.task(task).rounds_requested
-    with open_record(config) as record:
+    with open_node_database(config) as record:
         message = _find_recorded_message(record, task, round_number, chain.round(task, round_number))
-    signature = [] if isinstance(message, Opening | Reveal) else [signer_of(config, deployment).sign(message)]
+    signature = (
+        [] if isinstance(message, Opening | Reveal) else [build_signer(config, deployment).sign(message)]
+    )
     data = calldata("Rounds", _FUNCTION[type(message)], message, *signature)
     kind = type(message).__name__.lower()
     try:
         transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)
     except ContractRevertError as error:
         if error.reason != "AlreadySent":
-            raise NodeRefusal("chain_refused", f"the chain refuses the {kind}: {error.reason}") from error
+            raise NodeRefusalError(
+                "chain_refused", f"the chain refuses the {kind}: {error.reason}"
+            ) from error
         transaction = None
     return Submission(task, round_number, kind, transaction)
 
 
 def _find_recorded_message(
-    record: NodeRecord, task: int, round_number: int, facts: RoundView
+    record: NodeDatabase, task: int, round_number: int, facts: RoundView
 ) -> Proposal | Opening | Commit | Reveal | Attestation:
     key = task, round_number, facts.context
     match facts.phase:
@@ -68,8 +72,8 @@ def _find_recorded_message(
         case Phase.ATTESTING if attested := record.find(StoredAttestation, *key):
             return attested.attestation
     if facts.phase is Phase.NONE or facts.phase.closed:
-        raise NodeRefusal("wrong_phase", f"no round of task {task} is open")
-    raise NodeRefusal(
+        raise NodeRefusalError("wrong_phase", f"no round of task {task} is open")
+    raise NodeRefusalError(
         "not_recorded",
         f"this node has recorded no answer for phase {facts.phase.label} of round {round_number}",
     )

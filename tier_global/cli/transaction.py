@@ -4,7 +4,7 @@ from collegium.chain.accounts import Account
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.http.retry import patiently
-from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 
 BLOCK_PATIENCE_S = 120.0
@@ -15,16 +15,16 @@ def transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signing
     """Send a call and wait for its block; the transaction's hash.
 
     Raises:
-        NodeRefusal: the payer cannot pay the gas.
+        NodeRefusalError: the payer cannot pay the gas.
         ContractRevertError: the contract refuses the call.
-        ChainUnavailable: the endpoint does not answer, or does not take the transaction.
+        ChainUnavailableError: the endpoint does not answer, or does not take the transaction.
     """
     try:
         return _transact(rpc, chain_id, contract, data, payer)
     except ContractRevertError:
         raise
     except ChainError as error:
-        raise ChainUnavailable(str(error)) from error
+        raise ChainUnavailableError(str(error)) from error
 
 
 def _transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: SigningKey) -> str:
@@ -33,7 +33,7 @@ def _transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signin
     gas = rpc.request_int("eth_estimateGas", call) * 3 // 2
     price_wei = rpc.request_int("eth_gasPrice") * 2
     if rpc.request_int("eth_getBalance", payer.address, "latest") < gas * price_wei:
-        raise NodeRefusal("no_gas", f"{payer.address} needs {gas * price_wei} wei for gas")
+        raise NodeRefusalError("no_gas", f"{payer.address} needs {gas * price_wei} wei for gas")
     nonce = rpc.request_int("eth_getTransactionCount", payer.address, "pending")
     signed = Account.sign_transaction(
         {**call, "chainId": chain_id, "nonce": nonce, "gas": gas, "gasPrice": price_wei}, payer.reveal()
@@ -49,8 +49,8 @@ def _transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signin
     try:
         receipt = patiently(look, ChainError, BLOCK_PATIENCE_S)
     except ChainError as error:
-        raise ChainUnavailable(f"transaction {transaction} is sent, but in no block yet") from error
+        raise ChainUnavailableError(f"transaction {transaction} is sent, but in no block yet") from error
     if not isinstance(receipt, dict) or receipt.get("status") != "0x1":
         rpc.call(contract, data)  # A receipt does not say why; this does.
-        raise ChainUnavailable(f"transaction {transaction} failed; try again")
+        raise ChainUnavailableError(f"transaction {transaction} failed; try again")
     return transaction

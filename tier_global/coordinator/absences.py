@@ -11,47 +11,47 @@ from collegium.system.clock import Clock
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.phase import Phase
-from tier_global.rounds.hub_client import AbsenceNote, Hub
+from tier_global.rounds.hub_client import Hub, NodeAbsence
 
-PAUSE_S = 15.0
+REPORT_INTERVAL_S = 15.0
 """So long a phase may last, and so long one look at it counts, before the hub is told."""
 
 log = logging.getLogger("collegium.coordinator")
 
 
-class Absences:
+class AbsenceReporter:
     """What keeps the nodes in the present phase of a round."""
 
     def __init__(self, hub: Hub, clock: Clock) -> None:
         self._hub = hub
         self._clock = clock
-        self._said: dict[tuple[str, Phase], AbsenceReason] = {}
+        self._reasons: dict[tuple[str, Phase], AbsenceReason] = {}
         self._phase: Phase | None = None
         self._since_unix_s: dict[tuple[str, AbsenceReason], int] = {}
-        self._told: dict[str, AbsenceReason] = {}
-        self._tell_s = 0.0
+        self._reported: dict[str, AbsenceReason] = {}
+        self._next_report_s = 0.0
 
-    def say(self, node: str, phase: Phase, reason: AbsenceReason) -> None:
+    def record(self, node: str, phase: Phase, reason: AbsenceReason) -> None:
         """A node said, or showed, why it cannot answer in a phase."""
-        self._said[node, phase] = reason
+        self._reasons[node, phase] = reason
 
-    def tell(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
+    def report(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
         """Tell the hub what is new of those who have handed nothing in, now and then."""
         now_unix_s, now_s = self._clock.now_unix_s(), self._clock.monotonic_s()
         if view.phase is not self._phase:
-            self._phase, self._since_unix_s, self._told = view.phase, {}, {}
+            self._phase, self._since_unix_s, self._reported = view.phase, {}, {}
             # A short phase is looked at before it is over.
             left_s = max(0.0, view.deadline_unix_s - now_unix_s)
-            self._tell_s = now_s + min(PAUSE_S, left_s / 2)
+            self._next_report_s = now_s + min(REPORT_INTERVAL_S, left_s / 2)
         found = {node: self._reason(node, view.phase, is_connected(node)) for node in view.waiting_for}
         for node, reason in found.items():
             self._since_unix_s.setdefault((node, reason), int(now_unix_s))
         # Who has answered meanwhile needs no word: the chain says so.
-        if now_s < self._tell_s or found.items() <= self._told.items():
+        if now_s < self._next_report_s or found.items() <= self._reported.items():
             return
-        self._tell_s = now_s + PAUSE_S
+        self._next_report_s = now_s + REPORT_INTERVAL_S
         notes = [
-            AbsenceNote(node=node, reason=reason, since_unix_s=self._since_unix_s[node, reason])
+            NodeAbsence(node=node, reason=reason, since_unix_s=self._since_unix_s[node, reason])
             for node, reason in found.items()
         ]
         try:
@@ -59,10 +59,10 @@ class Absences:
         except (HubRejectedError, HubUnavailableError) as error:
             log.warning("who is missing could not be told: %s", error)
         else:
-            self._told = found
+            self._reported = found
 
     def _reason(self, node: str, phase: Phase, is_connected: bool) -> AbsenceReason:
-        said = self._said.get((node, phase))
-        if said is not None and (is_connected or said is not AbsenceReason.NODE_FAILED):
-            return said
+        recorded = self._reasons.get((node, phase))
+        if recorded is not None and (is_connected or recorded is not AbsenceReason.NODE_FAILED):
+            return recorded
         return AbsenceReason.NO_ANSWER if is_connected else AbsenceReason.NOT_CONNECTED

@@ -11,14 +11,14 @@ from contracts.errors import ProtocolError
 from contracts.protocol.phase import Phase
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.hub_client import Hub
-from tier_global.rounds.scoring import accepted_parent
+from tier_global.rounds.scoring import write_next_parent
 
-_LONGEST_PAUSE_S = 20.0
+_MAX_BACKOFF_S = 20.0
 
 log = logging.getLogger("collegium.coordinator")
 
 
-class Aggregates:
+class AggregatePublisher:
     """Of one round; the adapters that they are made of lie in ``folder`` meanwhile."""
 
     def __init__(self, hub: Hub, folder: Path, clock: Clock) -> None:
@@ -27,11 +27,11 @@ class Aggregates:
         self._files = RoundFiles(folder, hub)
         self._parent_digest = ""
         """The parent that was seen to."""
-        self._made_of: list[ProposalResponse] = []
+        self._aggregated_proposals: list[ProposalResponse] = []
         """What the round's aggregate was made of; a reorganisation may bring others."""
         self._unstored: list[str] = []
 
-    def doubt_parent(self) -> None:
+    def recheck_parent(self) -> None:
         """Look again whether the store has the parent: it may have been restored from a backup."""
         self._parent_digest = ""
 
@@ -46,30 +46,33 @@ class Aggregates:
         is_tallied = view.phase in (Phase.ATTESTING, Phase.FINAL)
         try:
             if self._parent_digest != view.parent_digest:
-                self._find_parent(view)
+                self._ensure_parent(view)
                 self._parent_digest = view.parent_digest
-            if is_tallied and self._made_of != _accepted(view):
+            if is_tallied and self._aggregated_proposals != _accepted(view):
                 self._unstored.append(self._aggregate(view))
-                self._made_of = _accepted(view)
+                self._aggregated_proposals = _accepted(view)
             while self._unstored:
                 self._files.upload(self._unstored[0])
                 log.info("the aggregate %s is stored", self._unstored.pop(0))
         except (HubError, OSError) as error:
             log.warning("the aggregate is not stored yet: %s", error)
-            self._failures.count(None, max_s=_LONGEST_PAUSE_S)
+            self._failures.count(None, max_s=_MAX_BACKOFF_S)
             return False
         except ProtocolError as violation:
             log.error("the aggregate cannot be made: %s", violation)
-            self._parent_digest, self._made_of = view.parent_digest, _accepted(view) if is_tallied else []
+            self._parent_digest, self._aggregated_proposals = (
+                view.parent_digest,
+                _accepted(view) if is_tallied else [],
+            )
         return True
 
-    def _find_parent(self, view: RoundResponse) -> None:
+    def _ensure_parent(self, view: RoundResponse) -> None:
         """Rebuild the parent from the last final round, if the store lacks it."""
         if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
             return
         earlier = (self._hub.round(view.task, number) for number in range(view.round - 1, 0, -1))
         if final := next((each for each in earlier if each.phase is Phase.FINAL), None):
-            self._find_parent(final)
+            self._ensure_parent(final)
             log.warning(
                 "the store lacks the parent %s: rebuilt from round %d", view.parent_digest, final.round
             )
@@ -77,7 +80,7 @@ class Aggregates:
 
     def _aggregate(self, view: RoundResponse) -> str:
         spec = self._files.spec(self._hub.spec_digest(view.task))
-        return accepted_parent(self._files, spec, view.parent_digest, _accepted(view))
+        return write_next_parent(self._files, spec, view.parent_digest, _accepted(view))
 
 
 def _accepted(view: RoundResponse) -> list[ProposalResponse]:

@@ -8,10 +8,10 @@ from tier_global.rounds.exchange import Reply, Request
 
 
 @dataclass(frozen=True)
-class Arrival:
+class Delivery:
     """An answer to one letter: a reply, or in ``failure`` why there will be none."""
 
-    letter: str
+    message_id: str
     reply: Reply | None
     failure: str = ""
 
@@ -28,5 +28,5 @@ class Mailbox(Protocol):
     def send(self, request: Request, to: int) -> str | None:
         """Send a request to a node; the letter, or None if it could not be sent."""
 
-    def collect(self) -> list[Arrival]:
+    def collect(self) -> list[Delivery]:
         """The answers that have come since the last call; never waits. Each answer comes once."""

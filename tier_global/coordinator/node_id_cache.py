@@ -21,11 +21,11 @@ class NodeIdCache(Protocol):
     def read(self) -> dict[int, str]:
         """What earlier coordinators have written."""
 
-    def write(self, node_of: Mapping[int, str]) -> None:
+    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
         """Replace what is written."""
 
 
-class ConnectionBookFile:
+class FileNodeIdCache:
     """A book in a JSON file; one that cannot be read or written is no book, and no harm."""
 
     def __init__(self, path: Path) -> None:
@@ -42,8 +42,8 @@ class ConnectionBookFile:
             log.warning("the list of known connections cannot be read: %s", error)
             return {}
 
-    def write(self, node_of: Mapping[int, str]) -> None:
+    def write(self, nodes_by_connection: Mapping[int, str]) -> None:
         try:
-            atomic_write(self._path, json.dumps(node_of).encode(), is_private=True)
+            atomic_write(self._path, json.dumps(nodes_by_connection).encode(), is_private=True)
         except OSError as error:
             log.warning("the list of known connections cannot be written: %s", error)

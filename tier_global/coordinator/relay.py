@@ -14,19 +14,19 @@ from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessage, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
-from tier_global.coordinator.absences import Absences
+from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.reply_checks import check_reply
-from tier_global.coordinator.signers import Signers
+from tier_global.coordinator.signers import SignatureVerifier
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
 from tier_global.rounds.hub_client import Hub
-from tier_global.rounds.stages import PHASE_OF, Stage
+from tier_global.rounds.stages import STAGE_PHASES, Stage
 
-HAND_IN_AGAIN_S = 10.0
+RESUBMIT_AFTER_S = 10.0
 """An answer that was handed in and is not on chain after this long is handed in again."""
-LONGEST_PAUSE_S = 10.0
+MAX_BACKOFF_S = 10.0
 """An answer that the orchestrator could not take is handed in again after this long at most."""
 
-_OTHER_STATE = ("wrong_context", "wrong_phase", "not_found", "artifact_missing")
+_STALE_STATE_CODES = ("wrong_context", "wrong_phase", "not_found", "artifact_missing")
 """Why an answer is refused that was for the chain before a reorganisation, or as only its node sees it.
 
 The round itself is not found while the chain has not taken it in again. A proposer that is asked again
@@ -37,7 +37,7 @@ log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)
-class Answer:
+class NodeReply:
     """What a node answered in a stage."""
 
     node: str
@@ -48,105 +48,107 @@ class Answer:
 class Relay:
     """The answers of one round on their way."""
 
-    def __init__(self, hub: Hub, domain: Domain, clock: Clock, signers: Signers, absences: Absences) -> None:
+    def __init__(
+        self, hub: Hub, domain: Domain, clock: Clock, signers: SignatureVerifier, absences: AbsenceReporter
+    ) -> None:
         self._hub = hub
         self._domain = domain
         self._clock = clock
         self._signers = signers
         self._absences = absences
-        self._pauses = Backoff[tuple[str, Stage]](clock)
-        self._waiting: list[Answer] = []
-        self._handed_in: dict[tuple[str, Stage], tuple[Answer, float]] = {}
+        self._backoff = Backoff[tuple[str, Stage]](clock)
+        self._waiting: list[NodeReply] = []
+        self._submitted: dict[tuple[str, Stage], tuple[NodeReply, float]] = {}
         self._refused: set[tuple[str, Stage]] = set()
 
     def has(self, node: str, stage: Stage) -> bool:
         """Whether an answer is here, handed in or not."""
-        waits = any((answer.node, answer.stage) == (node, stage) for answer in self._waiting)
-        return waits or (node, stage) in self._handed_in
+        waits = any((entry.node, entry.stage) == (node, stage) for entry in self._waiting)
+        return waits or (node, stage) in self._submitted
 
-    def rests(self, node: str, stage: Stage) -> bool:
+    def is_backing_off(self, node: str, stage: Stage) -> bool:
         """Whether an answer that could not be used now came a moment ago."""
-        return not self._pauses.is_over((node, stage))
+        return not self._backoff.is_over((node, stage))
 
     def has_refused(self, node: str, stage: Stage) -> bool:
         """Whether an answer broke a rule; the same node would only give the same answer again."""
         return (node, stage) in self._refused
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Forget what was handed in: the chain has left the state that it was for.
 
         What still waits is looked at when its phase is there.
         """
-        self._handed_in.clear()
+        self._submitted.clear()
         self._refused.clear()
 
-    def take(self, answer: Answer) -> None:
+    def add(self, entry: NodeReply) -> None:
         """An answer has come."""
-        self._waiting.append(answer)
+        self._waiting.append(entry)
 
-    def hand_in(self, view: RoundResponse) -> None:
+    def submit_ready(self, view: RoundResponse) -> None:
         """Hand in what the round is ready for, drop what came too late, keep the rest.
 
         What the hub does not take now is tried again after a pause, and holds up no other answer.
         """
         waiting, self._waiting = self._waiting, []
-        for answer in waiting:
-            key = answer.node, answer.stage
-            if answer.stage is Stage.OPEN and any(each.node == answer.node for each in view.proposals):
-                log.info("open: the seal of %s was opened meanwhile", answer.node)
-            elif view.phase > PHASE_OF[answer.stage]:
-                log.warning("%s: the answer of %s came too late", answer.stage, answer.node)
-            elif view.phase < PHASE_OF[answer.stage] or not self._pauses.is_over(key):
-                self._waiting.append(answer)
+        for entry in waiting:
+            key = entry.node, entry.stage
+            if entry.stage is Stage.OPEN and any(each.node == entry.node for each in view.proposals):
+                log.info("open: the seal of %s was opened meanwhile", entry.node)
+            elif view.phase > STAGE_PHASES[entry.stage]:
+                log.warning("%s: the answer of %s came too late", entry.stage, entry.node)
+            elif view.phase < STAGE_PHASES[entry.stage] or not self._backoff.is_over(key):
+                self._waiting.append(entry)
             else:
                 try:
-                    self._hand_in_one(answer, view)
+                    self._submit_one(entry, view)
                 except HubUnavailableError as error:
-                    log.warning("%s: the answer of %s has to wait: %s", answer.stage, answer.node, error)
-                    self._pauses.count(key, max_s=LONGEST_PAUSE_S)
-                    self._waiting.append(answer)
+                    log.warning("%s: the answer of %s has to wait: %s", entry.stage, entry.node, error)
+                    self._backoff.count(key, max_s=MAX_BACKOFF_S)
+                    self._waiting.append(entry)
 
-    def hand_in_again(self, node: str, stage: Stage) -> None:
+    def resubmit_if_stale(self, node: str, stage: Stage) -> None:
         """The answer of ``node`` is not on chain: if that has lasted, it may have been lost on the way."""
-        answer, handed_in_s = self._handed_in.get((node, stage), (None, 0.0))
-        if answer and self._clock.monotonic_s() - handed_in_s > HAND_IN_AGAIN_S:
-            del self._handed_in[node, stage]
-            self._waiting.append(answer)
+        entry, submitted_s = self._submitted.get((node, stage), (None, 0.0))
+        if entry and self._clock.monotonic_s() - submitted_s > RESUBMIT_AFTER_S:
+            del self._submitted[node, stage]
+            self._waiting.append(entry)
 
     def open_seal(self, node: str) -> None:
         """Take the opening that came with the node's proposal, if that went through here.
 
         Not where the hub has lost the adapter too: the node is asked then, and stores it again.
         """
-        answer, _ = self._handed_in.pop((node, Stage.TRAIN), (None, 0.0))
-        sealed = answer.reply if answer else None
+        entry, _ = self._submitted.pop((node, Stage.TRAIN), (None, 0.0))
+        sealed = entry.reply if entry else None
         if isinstance(sealed, TrainReply) and self._hub.has_artifact(sealed.opening.adapter_digest):
             reply = OpenReply(task=sealed.task, round=sealed.round, opening=sealed.opening)
-            self.take(Answer(node, Stage.OPEN, reply))
+            self.add(NodeReply(node, Stage.OPEN, reply))
 
-    def _hand_in_one(self, answer: Answer, view: RoundResponse) -> None:
-        node, stage = answer.node, answer.stage
+    def _submit_one(self, entry: NodeReply, view: RoundResponse) -> None:
+        node, stage = entry.node, entry.stage
         try:
-            self._check(answer, view)
-            self._send(answer.reply)
+            self._check(entry, view)
+            self._send(entry.reply)
         except (ProtocolError, HubRejectedError) as refusal:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
-            if refusal.code in _OTHER_STATE:
+            if refusal.code in _STALE_STATE_CODES:
                 # The node answers anew. Not at once, for whom it would never help.
-                self._pauses.count((node, stage))
+                self._backoff.count((node, stage))
             else:
                 self._refused.add((node, stage))
-            self._absences.say(node, PHASE_OF[stage], AbsenceReason.ANSWER_REFUSED)
+            self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.ANSWER_REFUSED)
         else:
             log.info("%s: the answer of %s is handed in", stage, node)
-            self._handed_in[node, stage] = (answer, self._clock.monotonic_s())
+            self._submitted[node, stage] = (entry, self._clock.monotonic_s())
 
-    def _check(self, answer: Answer, view: RoundResponse) -> None:
-        if not self._signers.knows(answer.node):
-            raise HubRejectedError(f"{answer.node} is not a node", 404, "unknown_node")
-        signed = check_reply(answer.reply, answer.node, view, self._domain)
-        if signed is not None and not self._signers.have_signed(answer.node, *signed):
-            raise InvalidMessage(f"the signature is not by the signing key of {answer.node}")
+    def _check(self, entry: NodeReply, view: RoundResponse) -> None:
+        if not self._signers.is_node(entry.node):
+            raise HubRejectedError(f"{entry.node} is not a node", 404, "unknown_node")
+        signed = check_reply(entry.reply, entry.node, view, self._domain)
+        if signed is not None and not self._signers.has_signed(entry.node, *signed):
+            raise InvalidMessage(f"the signature is not by the signing key of {entry.node}")
 
     def _send(self, reply: Reply) -> None:
         match reply:

@@ -12,7 +12,7 @@ from contracts.protocol.messages import Attestation, Commit, Domain, Opening, Pr
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
 
 
-class OtherContext(InvalidMessage):
+class WrongContextError(InvalidMessage):
     """The node answered in another state of the chain than the round is in."""
 
     code = "wrong_context"
@@ -58,7 +58,7 @@ def _check_message(
     if (message.task, message.round) != (view.task, view.round):
         raise InvalidMessage(f"the message is for round {message.round} of task {message.task}")
     if message.context != view.context:
-        raise OtherContext("the message's context is not the round's")
+        raise WrongContextError("the message's context is not the round's")
     if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
         raise InvalidMessage(f"{node} was not drawn for this")
 

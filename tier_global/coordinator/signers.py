@@ -12,7 +12,7 @@ from contracts.errors import InvalidMessage
 from contracts.protocol.signatures import recover_signer
 
 
-class SignerBook(Protocol):
+class SignerDirectory(Protocol):
     """Who knows the signing keys. Every method may raise HubUnavailableError or HubRejectedError."""
 
     def signers(self) -> Mapping[str, str]:
@@ -22,37 +22,37 @@ class SignerBook(Protocol):
         """Whether the chain would take a signature over a digest as the node's signing key's."""
 
 
-class Signers:
+class SignatureVerifier:
     """Signing key by node: read once, and again where a signature does not fit."""
 
-    def __init__(self, book: SignerBook) -> None:
-        self._book = book
+    def __init__(self, directory: SignerDirectory) -> None:
+        self._directory = directory
         self._known: Mapping[str, str] = {}
 
-    def knows(self, node: str) -> bool:
+    def is_node(self, node: str) -> bool:
         """Whether it is a node at all."""
         if node not in self._known:
-            self._known = self._book.signers()
+            self._known = self._directory.signers()
         return node in self._known
 
-    def have_signed(self, node: str, digest: bytes, signature: str) -> bool:
+    def has_signed(self, node: str, digest: bytes, signature: str) -> bool:
         """Whether the node has signed the digest; what its key did not, its wallet is asked about."""
-        if not self.knows(node):
+        if not self.is_node(node):
             return False
-        recovered = _recovered(digest, signature)
-        if self._is_key_of(node, recovered):
+        recovered = _try_recover(digest, signature)
+        if self._is_signing_key(node, recovered):
             return True
         # It may have changed its key since.
-        self._known = self._book.signers()
-        if self._is_key_of(node, recovered):
+        self._known = self._directory.signers()
+        if self._is_signing_key(node, recovered):
             return True
-        return self._book.accepts(node, digest_text(digest), signature)
+        return self._directory.accepts(node, digest_text(digest), signature)
 
-    def _is_key_of(self, node: str, account: str | None) -> bool:
+    def _is_signing_key(self, node: str, account: str | None) -> bool:
         return account is not None and account == self._known.get(node, "").lower()
 
 
-def _recovered(digest: bytes, signature: str) -> str | None:
+def _try_recover(digest: bytes, signature: str) -> str | None:
     try:
         return recover_signer(digest, signature).lower()
     except InvalidMessage:

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from contracts.digests import sha256_digest
-from tier_global.errors import BundleRefused
+from tier_global.errors import BundleRefusedError
 
 APP_FOLDER = Path(__file__).parents[1] / "app"
 
@@ -21,7 +21,7 @@ def installed_bundle(folder: Path = APP_FOLDER) -> str:
 
 
 def require_allowed(bundle: bytes, allowed: Collection[str]) -> None:
-    """Refuse a bundle whose digest is not among the allowed ones. Raises BundleRefused."""
+    """Refuse a bundle whose digest is not among the allowed ones. Raises BundleRefusedError."""
     digest = sha256_digest(bundle)
     if digest not in allowed:
-        raise BundleRefused(digest, allowed)
+        raise BundleRefusedError(digest, allowed)

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from collegium.system.files import atomic_write
-from tier_global.errors import UnsafeKeyFile
+from tier_global.errors import UnsafeKeyFileError
 from tier_global.keys import require_private
 
 
@@ -25,7 +25,7 @@ def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
     try:
         key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()
     except (ValueError, TypeError):
-        raise UnsafeKeyFile(f"{file} is no Flower key: put back the one that `node init` made") from None
+        raise UnsafeKeyFileError(f"{file} is no Flower key: put back the one that `node init` made") from None
     if as_pem:
         return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     return key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)

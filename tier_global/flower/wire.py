@@ -10,7 +10,7 @@ from flwr.app import ConfigRecord, RecordDict
 from pydantic import TypeAdapter, ValidationError
 
 from contracts.sanitize import first_fault
-from tier_global.errors import MalformedExchange
+from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import Reply, Request
 
 MAX_TEXT_BYTES = 32 << 10
@@ -34,7 +34,7 @@ def decode_request(records: RecordDict) -> Request:
     """The request in ``records``.
 
     Raises:
-        MalformedExchange: a part is missing, unknown, too large or not what it should be.
+        MalformedMessageError: a part is missing, unknown, too large or not what it should be.
     """
     return _decode(records, _REQUEST)
 
@@ -47,11 +47,11 @@ def decode_reply(records: RecordDict) -> Reply:
 def _decode(records: RecordDict, adapter: TypeAdapter[Message]) -> Message:
     config = records.get(_MESSAGE)
     if len(records) != 1 or not isinstance(config, ConfigRecord) or config.keys() != {_JSON}:
-        raise MalformedExchange("a message is one ConfigRecord with one text")
+        raise MalformedMessageError("a message is one ConfigRecord with one text")
     text = config[_JSON]
     if not isinstance(text, str) or len(text) > MAX_TEXT_BYTES:
-        raise MalformedExchange(f"the message is no text of at most {MAX_TEXT_BYTES} bytes")
+        raise MalformedMessageError(f"the message is no text of at most {MAX_TEXT_BYTES} bytes")
     try:
         return adapter.validate_json(text)
     except ValidationError as error:
-        raise MalformedExchange(first_fault(error, "the message")) from error
+        raise MalformedMessageError(first_fault(error, "the message")) from error

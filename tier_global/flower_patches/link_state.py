@@ -9,7 +9,7 @@ from flwr.proto.message_pb2 import ObjectTree
 from flwr.server.superlink.linkstate import InMemoryLinkState
 
 
-class Letters(InMemoryLinkState):
+class HardenedLinkState(InMemoryLinkState):
     """Flower's state, in which an answer is no letter, and each piece comes from whoever announced it."""
 
     def store_message_and_object_tree(

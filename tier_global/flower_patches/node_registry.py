@@ -18,11 +18,11 @@ log = logging.getLogger("collegium.superlink")
 
 _NAME_CHARACTERS = 200
 """Of a key as requests spell it: its end, because a name of a file has 255 at most."""
-_OTHERS_PASS = 0o711
+_FOLDER_MODE = 0o711
 """The proxy is another user: it asks whether a name is there, and reads nothing."""
 
 
-class RegisteredNodes(InMemoryLinkState):
+class PersistentNodeState(InMemoryLinkState):
     """Flower's state, which begins with the nodes that were registered before."""
 
     folder: Path
@@ -31,7 +31,7 @@ class RegisteredNodes(InMemoryLinkState):
     def __init__(self, federation_manager: FederationManager, object_store: ObjectStore) -> None:
         super().__init__(federation_manager, object_store)
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.folder.chmod(_OTHERS_PASS)
+        self.folder.chmod(_FOLDER_MODE)
         for file in self.folder.iterdir():
             try:
                 if file.name.startswith(PARTIAL_PREFIX):

@@ -23,35 +23,35 @@ from flwr.supercore.inflatable.inflatable_utils import inflate_object_from_conte
 from flwr.supercore.runtime import RuntimeHttpClient
 from flwr.superlink.grid import HttpGrid
 
-from tier_global.errors import MalformedExchange, SetupError
+from tier_global.errors import MalformedMessageError, SetupError
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
-Answer = Message | MalformedExchange
+ReplyOrError = Message | MalformedMessageError
 """What a node said, or why it cannot be taken."""
 
 
-class Answers(Protocol):
+class ReplySource(Protocol):
     """The answers to a run's messages, which are known by their ids."""
 
-    def collect(self, questions: Collection[str]) -> Mapping[str, Answer]:
+    def collect(self, request_ids: Collection[str]) -> Mapping[str, ReplyOrError]:
         """Those to some messages that are complete now, by the message; never waits for a node."""
 
-    def is_coming(self, question: str) -> bool:
+    def is_in_transit(self, request_id: str) -> bool:
         """Whether the node has begun to send its answer."""
 
 
 @dataclass
-class _Coming:
+class _PartialReply:
     """An answer that a node has announced: its pieces, of which some are here."""
 
     message: str
     missing: list[str]
     """The last one is asked for next."""
-    pieces: dict[str, bytes] = field(default_factory=dict)
+    chunks: dict[str, bytes] = field(default_factory=dict)
     received_bytes: int = 0
 
 
-class FlowerAnswers:
+class ReplyFetcher:
     """The answers that a SuperLink holds."""
 
     def __init__(self, store: RuntimeHttpClient, node: Node, run_id: int) -> None:
@@ -59,10 +59,10 @@ class FlowerAnswers:
         self._store = store
         self._node = node
         self._run_id = run_id
-        self._coming: dict[str, _Coming] = {}
+        self._partial: dict[str, _PartialReply] = {}
 
     @classmethod
-    def of(cls, grid: Grid) -> Self:
+    def from_grid(cls, grid: Grid) -> Self:
         """Those to the messages that are sent through ``grid``.
 
         Raises:
@@ -72,38 +72,38 @@ class FlowerAnswers:
             raise SetupError("the coordinator runs at a SuperLink, not in a simulation")
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
-    def collect(self, questions: Collection[str]) -> dict[str, Answer]:
-        done: dict[str, Answer] = {}
-        waiting = set(questions) - self._coming.keys()
+    def collect(self, request_ids: Collection[str]) -> dict[str, ReplyOrError]:
+        done: dict[str, ReplyOrError] = {}
+        waiting = set(request_ids) - self._partial.keys()
         try:
             self._take_announced(waiting)
         except httpx.HTTPStatusError:
             # The store fails for all where it does not know one, whose node was removed for example.
-            for question in waiting:
+            for request_id in waiting:
                 try:
-                    self._take_announced({question})
+                    self._take_announced({request_id})
                 except httpx.HTTPStatusError:
-                    done[question] = MalformedExchange("Flower does not know the message any more")
-        for question, answer in list(self._coming.items()):
+                    done[request_id] = MalformedMessageError("Flower does not know the message any more")
+        for request_id, reply in list(self._partial.items()):
             try:
-                if not self._fetch(answer):
+                if not self._fetch(reply):
                     continue
-                done[question] = _inflated(answer)
-            except MalformedExchange as error:
-                done[question] = error
+                done[request_id] = _inflate(reply)
+            except MalformedMessageError as error:
+                done[request_id] = error
             except httpx.HTTPStatusError:
-                done[question] = MalformedExchange("Flower does not give the answer out")
-            del self._coming[question]
-            self._forget(answer)
+                done[request_id] = MalformedMessageError("Flower does not give the answer out")
+            del self._partial[request_id]
+            self._release(reply)
         return done
 
-    def is_coming(self, question: str) -> bool:
-        return question in self._coming
+    def is_in_transit(self, request_id: str) -> bool:
+        return request_id in self._partial
 
-    def _forget(self, answer: _Coming) -> None:
+    def _release(self, reply: _PartialReply) -> None:
         """Have the store remove the pieces, those too that have not come."""
         received = ConfirmMessageReceivedRequest(
-            node=self._node, run_id=self._run_id, message_object_id=answer.message
+            node=self._node, run_id=self._run_id, message_object_id=reply.message
         )
         with suppress(httpx.HTTPStatusError):
             self._store.ConfirmMessageReceived(received)
@@ -113,40 +113,40 @@ class FlowerAnswers:
             return
         announced = self._store.PullMessages(PullAppMessagesRequest(message_ids=waiting))
         for message, tree in zip(announced.messages_list, announced.message_object_trees, strict=True):
-            question = message.metadata.reply_to_message_id
-            if question in waiting:
-                pieces = list(dict.fromkeys(part.object_id for part in iterate_object_tree(tree)))
-                self._coming[question] = _Coming(message.metadata.message_id, pieces)
+            request_id = message.metadata.reply_to_message_id
+            if request_id in waiting:
+                chunks = list(dict.fromkeys(part.object_id for part in iterate_object_tree(tree)))
+                self._partial[request_id] = _PartialReply(message.metadata.message_id, chunks)
 
-    def _fetch(self, answer: _Coming) -> bool:
+    def _fetch(self, reply: _PartialReply) -> bool:
         """Fetch the pieces that are there; whether that was all."""
-        while answer.missing:
-            piece = self._store.PullObject(
-                PullObjectRequest(node=self._node, run_id=self._run_id, object_id=answer.missing[-1])
+        while reply.missing:
+            chunk = self._store.PullObject(
+                PullObjectRequest(node=self._node, run_id=self._run_id, object_id=reply.missing[-1])
             )
-            if not piece.object_found:
-                raise MalformedExchange("the node has announced an answer, and not sent the whole of it")
-            if not piece.object_available:
+            if not chunk.object_found:
+                raise MalformedMessageError("the node has announced an answer, and not sent the whole of it")
+            if not chunk.object_available:
                 return False
-            answer.received_bytes += len(piece.object_content)
-            if answer.received_bytes > MAX_MESSAGE_BYTES:
-                raise MalformedExchange(f"the answer has more than {MAX_MESSAGE_BYTES} bytes")
-            answer.pieces[answer.missing.pop()] = piece.object_content
+            reply.received_bytes += len(chunk.object_content)
+            if reply.received_bytes > MAX_MESSAGE_BYTES:
+                raise MalformedMessageError(f"the answer has more than {MAX_MESSAGE_BYTES} bytes")
+            reply.chunks[reply.missing.pop()] = chunk.object_content
         return True
 
 
-def _inflated(answer: _Coming) -> Message:
+def _inflate(reply: _PartialReply) -> Message:
     try:
-        kinds = {get_object_head_values_from_object_content(piece)[0] for piece in answer.pieces.values()}
+        kinds = {get_object_head_values_from_object_content(chunk)[0] for chunk in reply.chunks.values()}
         if Array.__qualname__ in kinds:
             # It lists its pieces, one of them perhaps ten thousand times.
-            raise MalformedExchange("the answer holds an array")
-        message = inflate_object_from_contents(answer.message, answer.pieces)
-    except MalformedExchange:
+            raise MalformedMessageError("the answer holds an array")
+        message = inflate_object_from_contents(reply.message, reply.chunks)
+    except MalformedMessageError:
         raise
     except Exception as error:
         # Flower's readers raise whatever they come upon.
-        raise MalformedExchange(f"Flower cannot read the answer ({type(error).__name__})") from None
+        raise MalformedMessageError(f"Flower cannot read the answer ({type(error).__name__})") from None
     if not isinstance(message, Message):
-        raise MalformedExchange("the answer is no message")
+        raise MalformedMessageError("the answer is no message")
     return message

@@ -20,7 +20,7 @@ from flwr.supernode.runtime.run_clientapp import push_task_output
 
 from tier_global.flower.bundle import APP_FOLDER, require_allowed
 from tier_global.flower_patches.task_executor import FlowerApi
-from tier_global.logs import show_logs
+from tier_global.logs import configure_logging
 from tier_global.superlink.server_app import app
 
 _SUPERLINK_NODE = 0
@@ -28,14 +28,14 @@ _SUPERLINK_NODE = 0
 log = logging.getLogger("collegium.coordinator")
 
 
-def coordinate_run(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
+def run_server_app(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
     """Conduct the run that the token is for; what is printed meanwhile is what ``flwr log`` shows."""
     # That is how flwr ends a process whose run was stopped.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     printed: Queue[str | None] = Queue()
     mirror_output_to_queue(printed)
-    show_logs()
-    with api.for_task(token, "flwr-serverapp") as client:
+    configure_logging()
+    with api.task_client(token, "flwr-serverapp") as client:
         given = client.PullTaskInput(PullTaskInputRequest())
         context, run = context_from_proto(given.context), run_from_proto(given.run)
         TaskIdentity.task_id, TaskIdentity.run_id = given.task_id, run.run_id

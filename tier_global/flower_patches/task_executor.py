@@ -50,21 +50,21 @@ class FlowerApi:
     root_certificates: bytes | None
     secret: bytes
 
-    def for_tasks(self) -> RuntimeHttpClient:
+    def executor_client(self) -> RuntimeHttpClient:
         """The API as it hands out tasks. From here on this process and its forks ask no proxy for it."""
         os.environ.update(build_no_proxy_env(self.address.rpartition(":")[0].strip("[]")))
-        asks = SuperExecAuthHttpInterceptor(
+        auth = SuperExecAuthHttpInterceptor(
             master_secret=self.secret, protected_methods={"/flwr.proto.Runtime/AcquireTask"}
         )
         return RuntimeHttpClient.from_server_address(
             self.address,
             insecure=self.root_certificates is None,
             root_certificates=self.root_certificates,
-            interceptors=[RuntimeVersionHttpInterceptor(component_name="SuperExec"), asks],
+            interceptors=[RuntimeVersionHttpInterceptor(component_name="SuperExec"), auth],
         )
 
     @contextmanager
-    def for_task(self, token: str, component: str) -> Iterator[RuntimeHttpClient]:
+    def task_client(self, token: str, component: str) -> Iterator[RuntimeHttpClient]:
         """The API as it serves the task of ``token``, which it hears meanwhile that somebody works on."""
         with RuntimeHttpClient.from_server_address(
             self.address,
@@ -83,53 +83,55 @@ class FlowerApi:
 
 
 @dataclass(frozen=True)
-class Work:
+class TaskHandler:
     """What is done with tasks of some kinds, and what a process keeps of the machine that does one."""
 
-    kinds: Collection[TaskType]
-    do: Callable[[str], None]
+    task_types: Collection[TaskType]
+    run: Callable[[str], None]
     """Does the task of a token."""
-    keeps: Callable[[], Sandbox]
+    build_sandbox: Callable[[], Sandbox]
     """Asked for every task: what it names may have been replaced meanwhile."""
 
 
-def do_tasks(api: RuntimeHttpClient, work: Work, goes_on: Callable[[], bool] = lambda: True) -> None:
-    """Do tasks, each in a confined fork, while it ``goes_on``; returns when one was killed.
+def run_tasks(
+    api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
+) -> None:
+    """Do tasks, each in a confined fork, while it ``should_continue``; returns when one was killed.
 
     What it had claimed may never be answered then: a SuperNode has to start afresh.
     """
     forks = multiprocessing.get_context("fork")
     running: list[BaseProcess] = []
-    while goes_on():
+    while should_continue():
         ended = [process for process in running if process.exitcode is not None]
         running = [process for process in running if process not in ended]
         for process in ended:
             if process.exitcode is not None and process.exitcode < 0:
                 log.warning("a process was killed (%s) while it answered", signal.Signals(-process.exitcode))
                 return
-        token = _next_task(api, work.kinds)
+        token = _acquire_task(api, handler.task_types)
         if token is not None:
-            running.append(forks.Process(target=_do, args=(work, os.getpid(), token)))
+            running.append(forks.Process(target=_run_in_fork, args=(handler, os.getpid(), token)))
             running[-1].start()
         time.sleep(POLL_S)
 
 
-def _do(work: Work, supervisor: int, token: str) -> None:
+def _run_in_fork(handler: TaskHandler, supervisor: int, token: str) -> None:
     """Do a task, in a process that ``supervisor`` has forked for it."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     # A fork has one thread, so that all of it is confined.
-    enter_sandbox(work.keeps())
+    enter_sandbox(handler.build_sandbox())
     die_with_parent(supervisor)
-    work.do(token)
+    handler.run(token)
 
 
-def _next_task(api: RuntimeHttpClient, kinds: Collection[TaskType]) -> str | None:
+def _acquire_task(api: RuntimeHttpClient, task_types: Collection[TaskType]) -> str | None:
     """The token of a task that waits; None where there is none, or no daemon yet."""
     try:
-        answer = api.AcquireTask(AcquireTaskRequest(supported_task_types=list(kinds)))
+        response = api.AcquireTask(AcquireTaskRequest(supported_task_types=list(task_types)))
     except httpx.TransportError:
         return None
     except httpx.HTTPStatusError as error:
         log.warning("Flower's own API: %s", error)
         return None
-    return answer.token if answer.HasField("task") and answer.token else None
+    return response.token if response.HasField("task") and response.token else None

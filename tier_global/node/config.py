@@ -54,14 +54,14 @@ class NodeConfig(BaseModel):
     """What the node has answered, and the adapters of open rounds."""
     server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None
     """The folder of the network's server, which ``collegium node start`` runs too."""
-    authority_folder: Annotated[Path | None, Field(examples=["federation/authority"])] = None
+    ca_folder: Annotated[Path | None, Field(examples=["federation/authority"])] = None
     """The authority that vouches for server and hospitals. Only ``collegium node certify`` and ``renew`` need
     it, so it can lie on a disk that you lock away."""
     inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (
         None
     )
     """A program of your own in the place of ``python -m tier_local``."""
-    declares_status: bool = True
+    reports_status: bool = True
     """Whether the running node tells the hub how its sites are: their names, what ails them, when
     certificates end, and the summaries of those hospitals that share one."""
     network: dict[str, Any] = {}
@@ -89,12 +89,12 @@ class NodeConfig(BaseModel):
         return self._file
 
     @property
-    def link_url(self) -> str:
+    def effective_superlink_url(self) -> str:
         """Where Flower's SuperLink answers."""
         return self.superlink_url or self.hub_url
 
     @model_validator(mode="after")
     def _key_needs_tls(self) -> Self:
-        if self.flower_key_file is not None and not self.link_url.startswith("https://"):
+        if self.flower_key_file is not None and not self.effective_superlink_url.startswith("https://"):
             raise ValueError("flower_key_file needs a hub at https://")
         return self

@@ -112,7 +112,7 @@ _KIND: dict[type[_Stored], Kind] = {
 }
 
 
-class NodeRecord:
+class NodeDatabase:
     """The record in one file. Several processes may use it at once."""
 
     def __init__(self, path: Path) -> None:
@@ -143,15 +143,15 @@ class NodeRecord:
         ).fetchone()
         return None if row is None else model.model_validate_json(row[0])
 
-    def keep(self, answer: Stored, task: int, round_number: int, context: str) -> Stored:
-        """Store ``answer`` unless there is one already; returns the one that is stored, durably."""
+    def store(self, reply: Stored, task: int, round_number: int, context: str) -> Stored:
+        """Store ``reply`` unless there is one already; returns the one that is stored, durably."""
         with self._transaction():
             self._connection.execute(
                 "INSERT INTO answers (task, round, kind, context, body) VALUES (?, ?, ?, ?, ?)"
                 " ON CONFLICT DO NOTHING",
-                (task, round_number, _KIND[type(answer)], context, answer.model_dump_json()),
+                (task, round_number, _KIND[type(reply)], context, reply.model_dump_json()),
             )
-            stored = self.find(type(answer), task, round_number, context)
+            stored = self.find(type(reply), task, round_number, context)
         assert stored is not None
         return stored
 
@@ -165,12 +165,12 @@ class NodeRecord:
             losses_nats.update(StoredVote.model_validate_json(body).losses_nats)
         return losses_nats
 
-    def answered(self) -> list[tuple[int, int, Kind, str]]:
+    def list_replies(self) -> list[tuple[int, int, Kind, str]]:
         """(task, round, kind, time) of every answer, in order of time; for people."""
         rows = self._connection.execute("SELECT task, round, kind, stored_at FROM answers ORDER BY stored_at")
         return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
 
-    def note_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:
+    def record_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:
         """Take note of what kept the node from its part, in place of what did before; for people."""
         with self._transaction():
             self._connection.execute(
@@ -184,7 +184,7 @@ class NodeRecord:
                 (MAX_FAILURES,),
             )
 
-    def forget_failure(self, task: int, round_number: int, stage: Stage) -> None:
+    def clear_failure(self, task: int, round_number: int, stage: Stage) -> None:
         """The node has done its part after all."""
         self._connection.execute(
             "DELETE FROM failures WHERE task = ? AND round = ? AND stage = ?", (task, round_number, stage)
@@ -197,7 +197,7 @@ class NodeRecord:
         )
         return [Failure(task, round_number, Stage(stage), *rest) for task, round_number, stage, *rest in rows]
 
-    def note_refused_bundle(self, digest: str) -> None:
+    def record_refused_bundle(self, digest: str) -> None:
         """Take note of a message that was refused because of the bundle of its run; for people."""
         with self._transaction():
             self._connection.execute(

@@ -25,24 +25,24 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.sanitize import shown
 from contracts.task import TaskSpec
-from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
-from tier_global.node.heartbeat import keep_news, read_plain
+from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
+from tier_global.node.heartbeat import read_untrusted_file, save_heartbeats
 
-_TERM_PATIENCE_S = 10.0
+_TERMINATE_TIMEOUT_S = 10.0
 _WAIT_STEP_S = 0.2
-_MORE_NICENESS = 5
+_NICENESS_INCREMENT = 5
 """The inner job computes for minutes. Everything else on the machine, above all what must answer Flower's
 heartbeats within 30 seconds, comes first."""
 _EXIT_REFUSED = 3
 _EXIT_DEADLINE_PASSED = 4
-_NETWORK_POLICY_S = 60.0
-_STATUS_S = 120.0
-_CHECK_S = 1_000.0
+_NETWORK_POLICY_TIMEOUT_S = 60.0
+_STATUS_TIMEOUT_S = 120.0
+_CHECK_TIMEOUT_S = 1_000.0
 _MAX_POLICY_BYTES = 1 << 16
 
 
 @dataclass(frozen=True)
-class Trained:
+class TrainingResult:
     """The network's one adapter file and its report, as bytes that nobody has checked yet."""
 
     adapter: bytes
@@ -67,9 +67,9 @@ class InnerJob:
 
 
 class InnerTier(Protocol):
-    """Trains and evaluates adapters inside the network. Both raise InnerJobFailed."""
+    """Trains and evaluates adapters inside the network. Both raise InnerJobError."""
 
-    def train(self, job: InnerJob) -> Trained:
+    def train(self, job: InnerJob) -> TrainingResult:
         """Train one adapter from the parent."""
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
@@ -85,26 +85,26 @@ class InnerProcess:
         network_file: Path,
         log_file: Path,
         clock: Clock,
-        news_folder: Path | None = None,
+        heartbeat_folder: Path | None = None,
     ) -> None:
         self._command = tuple(command)
         self._network_file = network_file
         self._log_file = log_file
         self._clock = clock
-        self._news_folder = news_folder
+        self._heartbeat_folder = heartbeat_folder
 
-    def train(self, job: InnerJob) -> Trained:
+    def train(self, job: InnerJob) -> TrainingResult:
         self._run("train", job, ())
         try:
             adapter = (job.out / "adapter.safetensors").read_bytes()
         except OSError as error:
-            raise InnerJobFailed("the inner job left no adapter") from error
-        return Trained(adapter=adapter, report=_read_report(job.out))
+            raise InnerJobError("the inner job left no adapter") from error
+        return TrainingResult(adapter=adapter, report=_read_report(job.out))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
         options = [part for name, path in candidates.items() for part in ("--candidate", f"{name}={path}")]
         self._run("evaluate", job, options)
-        return _losses(_read_report(job.out), {"parent", *candidates})
+        return _parse_losses(_read_report(job.out), {"parent", *candidates})
 
     def network_policy(self) -> NetworkPolicy:
         """What the network approves in its hospitals' names, as their policies are now.
@@ -115,12 +115,12 @@ class InnerProcess:
         with tempfile.TemporaryDirectory() as folder:
             out = Path(folder)
             arguments = ["network-policy", "--network", str(self._network_file), "--out", str(out)]
-            deadline_unix_s = self._clock.now_unix_s() + _NETWORK_POLICY_S
+            deadline_unix_s = self._clock.now_unix_s() + _NETWORK_POLICY_TIMEOUT_S
             try:
                 self._run_command("network-policy", arguments, out, deadline_unix_s)
                 with (out / "network-policy.json").open("rb") as file:
                     return NetworkPolicy.parse(file.read(_MAX_POLICY_BYTES))
-            except (InnerJobFailed, OSError, ProtocolError) as error:
+            except (InnerJobError, OSError, ProtocolError) as error:
                 raise SetupError(
                     f"the inner tier gives no policy of the network; {self._log_file} says why"
                 ) from error
@@ -135,22 +135,22 @@ class InnerProcess:
                 (out / "task.json").write_bytes(spec.canonical_bytes())
                 arguments += ["--spec", str(out / "task.json")]
             try:
-                self._run_command("check", arguments, out, self._clock.now_unix_s() + _CHECK_S)
+                self._run_command("check", arguments, out, self._clock.now_unix_s() + _CHECK_TIMEOUT_S)
                 return TypeAdapter(list[Check]).validate_json((out / "checks.json").read_bytes())
-            except InnerJobFailed as error:
+            except InnerJobError as error:
                 return [failed("hospitals", f"{error.detail}; the log is {self._log_file}")]
             except (OSError, ValidationError) as error:
                 return [failed("hospitals", f"the inner tier gives no answer: {shown(str(error))}")]
 
     def status(self, out: Path) -> NetworkStatus:
-        """Who is connected now, and when certificates end. Raises InnerJobFailed."""
+        """Who is connected now, and when certificates end. Raises InnerJobError."""
         arguments = ["status", "--network", str(self._network_file), "--out", str(out)]
         arguments += ["--exit-with-parent", str(os.getpid())]
-        self._run_command("status", arguments, out, self._clock.now_unix_s() + _STATUS_S)
+        self._run_command("status", arguments, out, self._clock.now_unix_s() + _STATUS_TIMEOUT_S)
         try:
-            return NetworkStatus.model_validate_json(read_plain(out / STATUS_FILE))
+            return NetworkStatus.model_validate_json(read_untrusted_file(out / STATUS_FILE))
         except (OSError, ValidationError):
-            raise InnerJobFailed("the inner tier left no status") from None
+            raise InnerJobError("the inner tier left no status") from None
 
     def _run(self, name: str, job: InnerJob, options: Sequence[str]) -> None:
         arguments = [
@@ -173,22 +173,26 @@ class InnerProcess:
                     command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
                 )
             except OSError as error:
-                raise InnerJobFailed("the inner command cannot be started") from error
+                raise InnerJobError("the inner command cannot be started") from error
         try:
-            os.setpriority(os.PRIO_PROCESS, process.pid, os.getpriority(os.PRIO_PROCESS, 0) + _MORE_NICENESS)
+            os.setpriority(
+                os.PRIO_PROCESS, process.pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICENESS_INCREMENT
+            )
             exit_code = self._wait(process, deadline_unix_s)
         finally:
-            self._end(process)
-        if self._news_folder is not None:
-            keep_news(out, self._news_folder)
+            self._terminate(process)
+        if self._heartbeat_folder is not None:
+            save_heartbeats(out, self._heartbeat_folder)
         if exit_code == 0:
             return
-        failure = _failure(out)
+        failure = _read_failure(out)
         if exit_code is None or exit_code == _EXIT_DEADLINE_PASSED:
-            raise InnerJobLate(f"the inner {job} job did not end before its deadline", failure.message)
+            raise InnerJobTimeoutError(
+                f"the inner {job} job did not end before its deadline", failure.message
+            )
         if exit_code == _EXIT_REFUSED:
-            raise InnerJobRefused(failure.rule, failure.message)
-        raise InnerJobFailed(f"the inner {job} job ended with exit code {exit_code}", failure.message)
+            raise InnerJobRefusedError(failure.rule, failure.message)
+        raise InnerJobError(f"the inner {job} job ended with exit code {exit_code}", failure.message)
 
     def _wait(self, process: subprocess.Popen[bytes], deadline_unix_s: float) -> int | None:
         """The exit code, or None when the deadline came first. Does not reap the process."""
@@ -199,14 +203,14 @@ class InnerProcess:
                 return exited
             self._clock.sleep(min(left_s, _WAIT_STEP_S))
 
-    def _end(self, process: subprocess.Popen[bytes]) -> None:
+    def _terminate(self, process: subprocess.Popen[bytes]) -> None:
         """Stop what is left of the process's group, ask first, then force; only then reap the process.
 
         While it is not reaped, nobody else can get its process id, so that the signals cannot hit strangers.
         """
         if _exited(process) is None:
             os.killpg(process.pid, signal.SIGTERM)
-            self._wait(process, self._clock.now_unix_s() + _TERM_PATIENCE_S)
+            self._wait(process, self._clock.now_unix_s() + _TERMINATE_TIMEOUT_S)
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
@@ -224,9 +228,9 @@ def _read_report(out: Path) -> bytes:
         with (out / "report.json").open("rb") as file:
             report = file.read(MAX_REPORT_BYTES + 1)
     except OSError as error:
-        raise InnerJobFailed("the inner job left no report") from error
+        raise InnerJobError("the inner job left no report") from error
     if len(report) > MAX_REPORT_BYTES:
-        raise InnerJobFailed(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
+        raise InnerJobError(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
     return report
 
 
@@ -239,7 +243,7 @@ class _Failure(BaseModel):
     rule: Annotated[str, StringConstraints(pattern=r"^[a-z_]{1,40}$")] = "unknown"
 
 
-def _failure(out: Path) -> _Failure:
+def _read_failure(out: Path) -> _Failure:
     try:
         with (out / "failure.json").open("rb") as file:
             return _Failure.model_validate_json(file.read(MAX_REPORT_BYTES))
@@ -247,10 +251,10 @@ def _failure(out: Path) -> _Failure:
         return _Failure()
 
 
-def _losses(report: bytes, names: set[str]) -> dict[str, float]:
+def _parse_losses(report: bytes, names: set[str]) -> dict[str, float]:
     try:
         found = json.loads(report)["losses_nats"]
         losses = {name: math.nan if found[name] is None else float(found[name]) for name in names}
     except (ValueError, TypeError, KeyError) as error:
-        raise InnerJobFailed("the inner job's report does not hold the losses that were asked for") from error
+        raise InnerJobError("the inner job's report does not hold the losses that were asked for") from error
     return losses

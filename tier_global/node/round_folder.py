@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from collegium.system.clock import Clock
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage
 
@@ -30,7 +30,7 @@ class RoundFolder:
         self.path = self._rounds / f"{task}-{round_number}"
         self.files = RoundFiles(self.path / _FILES, store)
 
-    def take_over(self, digests: Collection[str]) -> None:
+    def prune_earlier_rounds(self, digests: Collection[str]) -> None:
         """Remove the folders of this task's earlier rounds, but keep some of their files."""
         for folder in self._rounds.glob(f"{self._task}-*"):
             _, _, number = folder.name.partition("-")
@@ -54,13 +54,13 @@ class RoundFolder:
             shutil.rmtree(folder, ignore_errors=True)
 
     @contextmanager
-    def sole_worker(self, stage: Stage, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
+    def stage_lock(self, stage: Stage, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
         """Be the only process that does this stage of this round; wait for another one until the deadline.
 
         The operating system lets go of the lock when its holder dies, however it dies.
 
         Raises:
-            NodeRefusal: another process still held the lock at the deadline.
+            NodeRefusalError: another process still held the lock at the deadline.
         """
         with (self.path / f"{stage}.lock").open("a") as file:
             while True:
@@ -69,7 +69,7 @@ class RoundFolder:
                     break
                 except BlockingIOError:
                     if clock.now_unix_s() >= deadline_unix_s:
-                        raise NodeRefusal(
+                        raise NodeRefusalError(
                             "busy", "the same work is still running from an earlier request"
                         ) from None
                     clock.sleep(_LOCK_POLL_S)

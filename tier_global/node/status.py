@@ -4,15 +4,15 @@ from pydantic import BaseModel, ConfigDict
 
 from contracts.digests import Digest
 from contracts.protocol.messages import Address
-from tier_global.errors import ChainUnavailable
+from tier_global.errors import ChainUnavailableError
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import Kind
-from tier_global.node.factory import open_record, read_deployment, signer_of
+from tier_global.node.factory import build_signer, open_node_database, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.stages import Stage
 
 
-class Answered(BaseModel):
+class ReplySummary(BaseModel):
     """One thing that the node has signed."""
 
     model_config = ConfigDict(frozen=True)
@@ -23,7 +23,7 @@ class Answered(BaseModel):
     stored_at: str
 
 
-class FailedIn(BaseModel):
+class FailureSummary(BaseModel):
     """What keeps the node from its part in a stage of a round, or kept it: ``reason`` is for its operator."""
 
     model_config = ConfigDict(frozen=True, from_attributes=True)
@@ -58,8 +58,8 @@ class NodeStatus(BaseModel):
     address: Address
     signer: Address
     on_chain: str
-    answers: tuple[Answered, ...]
-    failures: tuple[FailedIn, ...]
+    replies: tuple[ReplySummary, ...]
+    failures: tuple[FailureSummary, ...]
     allowed_bundles: tuple[Digest, ...]
     refused_bundles: tuple[RefusedBundle, ...]
 
@@ -69,20 +69,20 @@ def read_status(config: NodeConfig) -> NodeStatus:
 
     Raises:
         SetupError: the key or the deployment file is missing or wrong.
-        NodeRefusal: the process with the key gives no answer.
+        NodeRefusalError: the process with the key gives no answer.
     """
-    signer = signer_of(config, read_deployment(config)).address()
-    with open_record(config) as record:
-        answers, failures, refused = record.answered(), record.failures(), record.refused_bundles()
+    signer = build_signer(config, read_deployment(config)).address()
+    with open_node_database(config) as database:
+        replies, failures, refused = database.list_replies(), database.failures(), database.refused_bundles()
     return NodeStatus(
         address=config.address,
         signer=signer,
-        on_chain=_on_chain(config, signer),
-        answers=tuple(
-            Answered(task=task, round=round_number, kind=kind, stored_at=stored_at)
-            for task, round_number, kind, stored_at in answers
+        on_chain=_describe_registration(config, signer),
+        replies=tuple(
+            ReplySummary(task=task, round=round_number, kind=kind, stored_at=stored_at)
+            for task, round_number, kind, stored_at in replies
         ),
-        failures=tuple(FailedIn.model_validate(failure) for failure in failures),
+        failures=tuple(FailureSummary.model_validate(failure) for failure in failures),
         allowed_bundles=config.allowed_bundles,
         refused_bundles=tuple(
             RefusedBundle(digest=digest, messages=messages, refused_at=refused_at)
@@ -91,13 +91,13 @@ def read_status(config: NodeConfig) -> NodeStatus:
     )
 
 
-def _on_chain(config: NodeConfig, signer: str) -> str:
+def _describe_registration(config: NodeConfig, signer: str) -> str:
     try:
-        facts = JsonRpcChainView(config.rpc_url, read_deployment(config)).node(config.address)
-    except ChainUnavailable as error:
+        view = JsonRpcChainView(config.rpc_url, read_deployment(config)).node(config.address)
+    except ChainUnavailableError as error:
         return f"not known, {error}"
-    if not facts.admitted:
+    if not view.admitted:
         return "not admitted, or dismissed"
-    if facts.signer != signer:
-        return f"admitted to group {facts.group}, but with another signing key: {facts.signer}"
-    return f"admitted to group {facts.group}"
+    if view.signer != signer:
+        return f"admitted to group {view.group}, but with another signing key: {view.signer}"
+    return f"admitted to group {view.group}"

@@ -14,7 +14,7 @@ from collegium.chain.values import parse_bytes, parse_quantity
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.views import InvalidView, NodeView, RoundView, TaskView, Views
-from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.errors import ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
 _APPROVED = "0x" + keccak(text="Approved(uint64,address,bytes32,uint256,uint64,bytes)").hex()
@@ -23,16 +23,16 @@ _ALL_BLOCKS = 1 << 40
 
 
 class ChainView(Protocol):
-    """What a node asks the chain. Every method may raise ChainUnavailable."""
+    """What a node asks the chain. Every method may raise ChainUnavailableError."""
 
     def round(self, task: int, round_number: int) -> RoundView:
         """One round; phase NONE when it was never requested."""
 
     def task(self, task: int) -> TaskView:
-        """One task. Raises NodeRefusal when there is none."""
+        """One task. Raises NodeRefusalError when there is none."""
 
     def approved_policy_digest(self, task: int, node: str) -> str:
-        """The policy that the node's newest approval of a task names. Raises NodeRefusal without one."""
+        """The policy that the node's newest approval of a task names. Raises NodeRefusalError without one."""
 
     def node(self, address: str) -> NodeView:
         """One node."""
@@ -42,10 +42,10 @@ class ChainView(Protocol):
 
 
 class JsonRpcChainView:
-    """The chain through one RPC endpoint, which is asked again for ``patience_s`` when it gives no answer."""
+    """The chain through one RPC endpoint, which is asked again for ``retry_timeout_s`` when it gives no answer."""
 
-    def __init__(self, rpc_url: str, deployment: Deployment, patience_s: float = 0.0) -> None:
-        self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=patience_s)
+    def __init__(self, rpc_url: str, deployment: Deployment, retry_timeout_s: float = 0.0) -> None:
+        self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self._deployment = deployment
         self._views = Views(deployment, self.rpc.call)
 
@@ -53,13 +53,13 @@ class JsonRpcChainView:
         return self.read(RoundView, "Lens", "roundOf", task, round_number)
 
     def task(self, task: int) -> TaskView:
-        with asking_the_chain():
+        with translate_chain_errors():
             try:
                 return self._views.task(task)
             except ContractRevertError as error:
                 # Not every endpoint says why.
                 if error.reason == "TaskUnknown" or task > self._views.read(int, "Tasks", "taskCount"):
-                    raise NodeRefusal("no_task", f"there is no task {task} on chain") from error
+                    raise NodeRefusalError("no_task", f"there is no task {task} on chain") from error
                 raise
 
     def approved_policy_digest(self, task: int, node: str) -> str:
@@ -68,7 +68,7 @@ class JsonRpcChainView:
             "0x" + encode(["uint64"], [task]).hex(),
             "0x" + encode(["address"], [node]).hex(),
         ]
-        with asking_the_chain():
+        with translate_chain_errors():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)
             for _, logs in iter_log_ranges(
                 self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS
@@ -77,28 +77,28 @@ class JsonRpcChainView:
                     # By the order of the chain: an endpoint may give them in any.
                     data = str(max(logs, key=_position).get("data"))
                     return "0x" + parse_bytes(data[:66], "policy in a log", length=32).hex()
-        raise NodeRefusal("not_approved", f"the chain holds no approval of task {task} by {node}")
+        raise NodeRefusalError("not_approved", f"the chain holds no approval of task {task} by {node}")
 
     def node(self, address: str) -> NodeView:
         return self.read(NodeView, "Registry", "nodeOf", address)
 
     def clock_ahead_s(self) -> float:
-        with asking_the_chain():
+        with translate_chain_errors():
             return self.rpc.clock_ahead_s()
 
     def read(self, kind: type[_T], contract: ContractName, function: str, *arguments: object) -> _T:
-        """Any view, as ``kind``. Raises ChainUnavailable."""
-        with asking_the_chain():
+        """Any view, as ``kind``. Raises ChainUnavailableError."""
+        with translate_chain_errors():
             return self._views.read(kind, contract, function, *arguments)
 
 
 @contextmanager
-def asking_the_chain() -> Iterator[None]:
-    """In the block, what goes wrong with the chain is ChainUnavailable."""
+def translate_chain_errors() -> Iterator[None]:
+    """In the block, what goes wrong with the chain is ChainUnavailableError."""
     try:
         yield
     except (ChainError, InvalidView) as error:
-        raise ChainUnavailable(str(error)) from error
+        raise ChainUnavailableError(str(error)) from error
 
 
 def _position(log: Log) -> tuple[int, int]:

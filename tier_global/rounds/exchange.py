@@ -24,7 +24,7 @@ from contracts.protocol.messages import (
 from contracts.sanitize import printable
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
-Words = Annotated[str, Field(max_length=500), AfterValidator(printable)]
+ReasonText = Annotated[str, Field(max_length=500), AfterValidator(printable)]
 """For a person to read. They go into logs and onto pages."""
 ByteCount = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
@@ -87,7 +87,7 @@ class AttestRequest(_WorkRequest):
 
 
 class IdentifyReply(_Exchange):
-    """The node's account, and its signing key's signature of ``identity_text``."""
+    """The node's account, and its signing key's signature of ``build_identity_text``."""
 
     stage: Literal["identify"] = "identify"
     node: Address
@@ -141,7 +141,7 @@ class RefusalReply(_Exchange):
 
     stage: Literal["refusal"] = "refusal"
     code: Code
-    reason: Words
+    reason: ReasonText
 
 
 WorkRequest = TrainRequest | OpenRequest | CommitRequest | AttestRequest
@@ -155,7 +155,7 @@ Reply = Annotated[
 ]
 
 
-def sender_of(reply: Reply) -> str | None:
+def get_sender(reply: Reply) -> str | None:
     """The node that a reply says it is from, None of a refusal."""
     match reply:
         case IdentifyReply(node=node):
@@ -173,7 +173,7 @@ def sender_of(reply: Reply) -> str | None:
     return None
 
 
-def identity_text(chain_id: int, node: str, task: int, round_number: int, challenge: str) -> str:
+def build_identity_text(chain_id: int, node: str, task: int, round_number: int, challenge: str) -> str:
     """What a node signs (EIP-191) to say who it is in one round of one chain."""
     place = f"round {round_number} of task {task} on chain {chain_id}"
     return f"Collegium: node {node} answers {challenge} in {place}"

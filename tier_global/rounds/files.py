@@ -19,7 +19,7 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
 
 MAX_ARTIFACT_BYTES = 1 << 30
-_NOT_TO_BE_HAD = ("not_found", "wrong_bytes", "artifact_too_large")
+_MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
 """What says something of the file; other refusals are about who asks, or when."""
 
 
@@ -33,12 +33,12 @@ class Store(Protocol):
         """Store a file, unless it is there; what broke off goes on."""
 
 
-class FileMissing(HubRejectedError):
+class RoundFileMissingError(HubRejectedError):
     """The store has no file with the digest."""
 
 
 class RoundFiles:
-    """Whatever needs a file may raise FileMissing, and as ``Store``."""
+    """Whatever needs a file may raise RoundFileMissingError, and as ``Store``."""
 
     def __init__(self, folder: Path, store: Store) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -62,8 +62,8 @@ class RoundFiles:
             try:
                 self._store.download(digest, path, max_bytes)
             except HubRejectedError as refusal:
-                if refusal.code in _NOT_TO_BE_HAD:
-                    raise FileMissing(
+                if refusal.code in _MISSING_FILE_CODES:
+                    raise RoundFileMissingError(
                         f"{digest} is not to be had: {refusal}", code="file_missing"
                     ) from refusal
                 raise
@@ -84,24 +84,24 @@ class RoundFiles:
         # As large as the hub takes it from a proposer: what is no adapter is seen to be none.
         return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
 
-    def keep(self, data: bytes) -> str:
+    def write_bytes(self, data: bytes) -> str:
         """Put bytes here that could not be made again, durably; their digest."""
         digest = sha256_digest(data)
         atomic_write(self._folder / digest, data, is_private=True)
         self._checked.add(digest)
         return digest
 
-    def write(self, manifest: Manifest, tensors: Iterable[Named]) -> str:
+    def write_adapter(self, manifest: Manifest, tensors: Iterable[Named]) -> str:
         """Put the canonical file of tensors here; its digest. Raises InvalidAdapter."""
-        beside = partial_path(self._folder / "new")
+        temporary = partial_path(self._folder / "new")
         try:
-            write_tensors(manifest, tensors, beside)
-            digest = file_digest(beside)
+            write_tensors(manifest, tensors, temporary)
+            digest = file_digest(temporary)
             if not (self._folder / digest).exists():
                 self._written.append(digest)
-            beside.replace(self._folder / digest)
+            temporary.replace(self._folder / digest)
         finally:
-            beside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         self._checked.add(digest)
         return digest
 

@@ -39,14 +39,14 @@ from tier_global.rounds.files import Store
 NodeMessage = Approval | Revocation | Rotation
 """What a node says outside rounds."""
 _TIMEOUT_S = 20.0
-_STORING_S = 120.0
+_UPLOAD_TIMEOUT_S = 120.0
 """The hub is silent while it checks a whole upload and hands it on to its store."""
 _MIN_CACHE_BYTES_PER_S = 2e6
 
 log = logging.getLogger("collegium.node")
 
 
-class AbsenceNote(BaseModel):
+class NodeAbsence(BaseModel):
     """What keeps a node from answering, and since when."""
 
     model_config = ConfigDict(frozen=True)
@@ -93,7 +93,7 @@ class Hub(Store, Protocol):
         """Hand in a signed attestation."""
 
     def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
         """Say what keeps those who have handed nothing in, in place of what was said before."""
 
@@ -109,7 +109,7 @@ class HttpStore:
         *,
         cache_url: str | None = None,
     ) -> None:
-        self._files = Session(url, token, timeout_s=_STORING_S, transport=transport)
+        self._files = Session(url, token, timeout_s=_UPLOAD_TIMEOUT_S, transport=transport)
         self._cache = None if cache_url is None else Session(cache_url, None, timeout_s=_TIMEOUT_S)
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
@@ -145,8 +145,8 @@ class HttpHub(HttpStore):
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         body = {"digest": digest, "signature": signature}
-        answer = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
-        return parse_response(SignatureCheckResponse, answer).is_accepted
+        response = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
+        return parse_response(SignatureCheckResponse, response).is_accepted
 
     def spec_bytes(self, digest: str) -> bytes:
         """A task's spec, checked against its digest."""
@@ -164,11 +164,11 @@ class HttpHub(HttpStore):
         return True
 
     def grant(self, task: int, round_number: int, node: str) -> str:
-        answer = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
-        return parse_response(GrantResponse, answer).secret
+        response = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
+        return parse_response(GrantResponse, response).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        self._hand_in(
+        self._submit_round_message(
             "proposals",
             proposal,
             signature=signature,
@@ -177,24 +177,24 @@ class HttpHub(HttpStore):
         )
 
     def open(self, opening: Opening) -> None:
-        self._hand_in("openings", opening)
+        self._submit_round_message("openings", opening)
 
     def commit(self, commit: Commit, signature: str) -> None:
-        self._hand_in("commits", commit, signature=signature)
+        self._submit_round_message("commits", commit, signature=signature)
 
     def reveal(self, reveal: Reveal) -> None:
-        self._hand_in("reveals", reveal)
+        self._submit_round_message("reveals", reveal)
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        self._hand_in("attestations", attestation, signature=signature)
+        self._submit_round_message("attestations", attestation, signature=signature)
 
     def report_absences(
-        self, task: int, round_number: int, phase: Phase, notes: Sequence[AbsenceNote]
+        self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
-    def hand_in(self, message: NodeMessage, signature: str) -> None:
+    def submit(self, message: NodeMessage, signature: str) -> None:
         """Hand in a signed message that belongs to no round."""
         body = {"message": message.model_dump(mode="json"), "signature": signature}
         if isinstance(message, Approval | Revocation):
@@ -208,8 +208,8 @@ class HttpHub(HttpStore):
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
         return parse_response(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
 
-    def _hand_in(
-        self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **beside: str
+    def _submit_round_message(
+        self, kind: str, message: Proposal | Opening | Commit | Reveal | Attestation, **extra: str
     ) -> None:
-        body = {"message": message.model_dump(mode="json"), **beside}
+        body = {"message": message.model_dump(mode="json"), **extra}
         self._api.send("POST", f"/v1/tasks/{message.task}/rounds/{message.round}/{kind}", json=body)

@@ -30,8 +30,8 @@ from contracts.protocol.settlement import aggregation_weights
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, next_tensors
-from tier_global.errors import InnerJobFailed
-from tier_global.rounds.files import FileMissing, RoundFiles
+from tier_global.errors import InnerJobError
+from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
 MAX_MAGNITUDE_RATIO = 2.0**16
@@ -39,7 +39,7 @@ MAX_MAGNITUDE_RATIO = 2.0**16
 
 Relative, so that an accepted adapter just below the bound cannot push the next honest ones over it."""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
-RUIN_NATS = 0.5
+DEGRADATION_THRESHOLD_NATS = 0.5
 """A model whose loss is so much above the parent's is ruined: far more than the noise of a round."""
 
 PARENT = "parent"
@@ -52,7 +52,7 @@ log = logging.getLogger("collegium.node")
 
 
 @dataclass(frozen=True)
-class Entry:
+class ProposalEntry:
     """One proposal as a voter sees it: its tensors, or the sentinel that says why there are none."""
 
     node: str
@@ -78,12 +78,12 @@ class Vote:
 
 
 Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
-"""One inner job: the losses of these candidates and of the parent. Raises InnerJobFailed."""
-_Places = frozenset[int]
+"""One inner job: the losses of these candidates and of the parent. Raises InnerJobError."""
+_Indices = frozenset[int]
 """Some proposals, by their places among the entries."""
 
 
-def read_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> Entry:
+def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> ProposalEntry:
     """Check a proposal's file: usable, UNAVAILABLE (no such bytes) or BROKEN (against the manifest).
 
     Raises:
@@ -91,15 +91,15 @@ def read_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) ->
     """
     try:
         tensors = files.adapter(manifest, digest)
-    except FileMissing as missing:
+    except RoundFileMissingError as missing:
         log.warning("the adapter of %s: %s", node, missing)
-        return Entry(node, digest, None, UNAVAILABLE_SCORE)
+        return ProposalEntry(node, digest, None, UNAVAILABLE_SCORE)
     except InvalidAdapter:
-        return Entry(node, digest, None, BROKEN_SCORE)
-    return Entry(node, digest, Contribution(node=node, digest=digest, tensors=tensors), None)
+        return ProposalEntry(node, digest, None, BROKEN_SCORE)
+    return ProposalEntry(node, digest, Contribution(node=node, digest=digest, tensors=tensors), None)
 
 
-def accepted_parent(
+def write_next_parent(
     files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalResponse]
 ) -> str:
     """Make the next parent's file of the accepted proposals, with the weights of their effects; its digest.
@@ -115,33 +115,33 @@ def accepted_parent(
         )
         for each, weight in zip(accepted, weights, strict=True)
     ]
-    return files.write(
+    return files.write_adapter(
         spec.parent_manifest, next_tensors(spec, files.parent(spec, parent_digest), contributions)
     )
 
 
-def vote(
+def score_proposals(
     files: RoundFiles,
     spec: TaskSpec,
     parent: Parent,
-    entries: Sequence[Entry],
+    entries: Sequence[ProposalEntry],
     voter: str,
     evaluate: Evaluate,
 ) -> Vote:
     """Score ``entries`` in as few inner jobs as will do; the voter's own gets 0.
 
     Raises:
-        InnerJobFailed: the aggregate of all, or one that leaves a proposal out, was not measured.
+        InnerJobError: the aggregate of all, or one that leaves a proposal out, was not measured.
     """
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
-    readable = {place: entry.contribution for place, entry in enumerate(entries) if entry.contribution}
-    usable = {place: each for place, each in readable.items() if _max_magnitude(each.tensors) <= limit}
+    readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
+    usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
     comparison = _Comparison(files, spec, parent, usable, voter, evaluate)
     measured = comparison.scores() | dict.fromkeys(readable.keys() - usable.keys(), BROKEN_SCORE)
     return Vote(
         tuple(
-            0 if entry.node == voter else entry.sentinel_micronats or measured[place]
-            for place, entry in enumerate(entries)
+            0 if entry.node == voter else entry.sentinel_micronats or measured[index]
+            for index, entry in enumerate(entries)
         ),
         comparison.losses_nats,
     )
@@ -164,99 +164,102 @@ class _Comparison:
         self._parent = parent
         self._usable = usable
         self._all = frozenset(usable)
-        self._scored = frozenset(place for place in usable if usable[place].node != voter)
+        self._scored = frozenset(index for index in usable if usable[index].node != voter)
         self._evaluate = evaluate
-        self._digests: dict[_Places, str | None] = {frozenset(): parent.digest}
+        self._digests: dict[_Indices, str | None] = {frozenset(): parent.digest}
         """None for an aggregate that is not finite."""
         self.losses_nats: dict[str, float] = {}
 
     def scores(self) -> dict[int, int]:
         """A score by place, at least for each proposal of another node."""
-        self._measure(self._all)
+        self._evaluate_subsets(self._all)
         if not math.isfinite(self.losses_nats[self._parent.digest]):
             # This voter measures nothing, for want of records say: no proposal is to blame.
             return dict.fromkeys(self._all, UNAVAILABLE_SCORE)
-        found = self._added_to(self._all)
+        found = self._marginal_scores(self._all)
         try:
-            poisons = self._poisons()
-            found |= poisons
-            rest = self._all.difference(poisons)
-            self._measure(rest)
-            found |= self._added_to(rest)
-        except InnerJobFailed as error:
+            poisoned = self._find_poisoned()
+            found |= poisoned
+            rest = self._all.difference(poisoned)
+            self._evaluate_subsets(rest)
+            found |= self._marginal_scores(rest)
+        except InnerJobError as error:
             # Silence is a fault, and a poison must not be able to cause it by costing time.
             log.warning("the vote keeps the scores that it has; a further job failed: %s", error.detail)
         return found
 
-    def _poisons(self) -> dict[int, int]:
+    def _find_poisoned(self) -> dict[int, int]:
         """What ruins the aggregate of all, with its score."""
-        if not self._is_ruined(self._loss(self._all)):
+        if not self._is_degraded(self._loss(self._all)):
             return {}
         cures = [
-            place for place in sorted(self._scored) if not self._is_ruined(self._loss(self._all - {place}))
+            index for index in sorted(self._scored) if not self._is_degraded(self._loss(self._all - {index}))
         ]
         if cures:
-            worst = min(cures, key=lambda place: self._loss(self._all - {place}))
-            return {worst: self._added_to(self._all)[worst]}
+            worst = min(cures, key=lambda index: self._loss(self._all - {index}))
+            return {worst: self._marginal_scores(self._all)[worst]}
         # Several shield each other: without any one, the others still ruin it.
-        self._measure(self._all, alone=self._all)
+        self._evaluate_subsets(self._all, alone=self._all)
         alone = {
-            place: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
-            for place, each in self._usable.items()
-            if self._is_ruined(self.losses_nats[each.digest])
+            index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
+            for index, each in self._usable.items()
+            if self._is_degraded(self.losses_nats[each.digest])
         }
         # By itself an honest specialist's adapter can look harmful too, but far less so.
-        return {place: score for place, score in alone.items() if 2 * score <= min(alone.values())}
+        return {index: score for index, score in alone.items() if 2 * score <= min(alone.values())}
 
-    def _added_to(self, places: _Places) -> dict[int, int]:
+    def _marginal_scores(self, indices: _Indices) -> dict[int, int]:
         return {
-            place: improvement_micronats(self._loss(places - {place}), self._loss(places))
-            for place in places & self._scored
+            index: improvement_micronats(self._loss(indices - {index}), self._loss(indices))
+            for index in indices & self._scored
         }
 
-    def _is_ruined(self, loss_nats: float) -> bool:
-        return not math.isfinite(loss_nats) or loss_nats > self.losses_nats[self._parent.digest] + RUIN_NATS
+    def _is_degraded(self, loss_nats: float) -> bool:
+        return (
+            not math.isfinite(loss_nats)
+            or loss_nats > self.losses_nats[self._parent.digest] + DEGRADATION_THRESHOLD_NATS
+        )
 
-    def _loss(self, places: _Places) -> float:
-        digest = self._digests[places]
+    def _loss(self, indices: _Indices) -> float:
+        digest = self._digests[indices]
         return math.nan if digest is None else self.losses_nats[digest]
 
-    def _measure(self, places: _Places, alone: Iterable[int] = ()) -> None:
-        """Evaluate what is new of: the aggregate of ``places``, that without each, and some by themselves."""
-        wanted = {"all": places} | {
-            f"without-{place}": places - {place} for place in sorted(places & self._scored)
+    def _evaluate_subsets(self, indices: _Indices, alone: Iterable[int] = ()) -> None:
+        """Evaluate what is new of: the aggregate of ``indices``, that without each, and some by themselves."""
+        wanted = {"all": indices} | {
+            f"without-{index}": indices - {index} for index in sorted(indices & self._scored)
         }
         candidates = {self._parent.digest: Candidate(PARENT, self._parent.digest)}
-        for name, some in wanted.items():
-            if some in self._digests:
+        for name, subset in wanted.items():
+            if subset in self._digests:
                 continue
             try:
-                digest = self._combined(some)
+                digest = self._write_aggregate(subset)
             except InvalidAdapter:
-                self._digests[some] = None
+                self._digests[subset] = None
             else:
-                self._digests[some] = candidates.setdefault(digest, Candidate(name, digest)).digest
-        for place in sorted(alone):
-            digest = self._usable[place].digest
-            candidates.setdefault(digest, Candidate(f"alone-{place}", digest))
+                self._digests[subset] = candidates.setdefault(digest, Candidate(name, digest)).digest
+        for index in sorted(alone):
+            digest = self._usable[index].digest
+            candidates.setdefault(digest, Candidate(f"alone-{index}", digest))
         self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
 
-    def _combined(self, places: _Places) -> str:
+    def _write_aggregate(self, indices: _Indices) -> str:
         """An aggregate's file, by the task's rule alone: an outer optimiser adds the same to each."""
-        contributions = [self._usable[place] for place in sorted(places)]
+        contributions = [self._usable[index] for index in sorted(indices)]
         tensors = aggregate_in_turn(self._spec.aggregation, contributions, parent=self._parent.adapter)
-        return self._files.write(self._spec.manifest, tensors)
+        return self._files.write_adapter(self._spec.manifest, tensors)
 
     def _run_jobs(self, candidates: Sequence[Candidate]) -> None:
         """Evaluate in this order. The parent is in every job; where it is named, it comes first."""
         while candidates:
             size = MAX_CONTRIBUTIONS + (candidates[0].name == PARENT)
             losses_nats = self._evaluate(candidates[:size])
-            can_measure = math.isfinite(losses_nats[self._parent.digest])
-            if self.losses_nats and not can_measure:
-                raise InnerJobFailed("the parent has no finite loss any more")
+            can_evaluate = math.isfinite(losses_nats[self._parent.digest])
+            if self.losses_nats and not can_evaluate:
+                raise InnerJobError("the parent has no finite loss any more")
             self.losses_nats.update(losses_nats)
-            candidates = candidates[size:] if can_measure else ()
+            candidates = candidates[size:] if can_evaluate else ()
 
 
 def _max_magnitude(tensors: Tensors) -> float:

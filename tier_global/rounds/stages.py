@@ -16,7 +16,7 @@ class Stage(StrEnum):
     ATTEST = "attest"
 
 
-PHASE_OF: dict[Stage, Phase] = {
+STAGE_PHASES: dict[Stage, Phase] = {
     Stage.TRAIN: Phase.TRAINING,
     Stage.OPEN: Phase.OPENING,
     Stage.COMMIT: Phase.COMMITTING,

@@ -20,10 +20,10 @@ from collegium.system.clock import Clock
 from contracts.digests import digest_text
 from contracts.protocol.messages import Commit, Domain, Proposal
 from contracts.protocol.phase import Phase
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks
-from tier_global.rounds.stages import PHASE_OF, Stage
+from tier_global.rounds.stages import STAGE_PHASES, Stage
 from tier_global.signer.signing import RoundMessage, Signer
 
 _SCHEMA = """
@@ -41,7 +41,7 @@ _BUSY_TIMEOUT_S = 10.0
 log = logging.getLogger("collegium.signer")
 
 
-class SignedRecord:
+class SignatureLog:
     """Which message was signed, in one SQLite file that survives any crash."""
 
     def __init__(self, path: Path) -> None:
@@ -58,7 +58,7 @@ class SignedRecord:
     def __exit__(self, *exception: object) -> None:
         self._connection.close()
 
-    def keep(self, message: RoundMessage, digest: str) -> str:
+    def store(self, message: RoundMessage, digest: str) -> str:
         """Keep a message's digest unless there is one already; the one that is kept, durably."""
         key = (type(message).__name__, message.task, message.round, message.context)
         self._connection.execute(
@@ -67,20 +67,20 @@ class SignedRecord:
         row = self._connection.execute(
             "SELECT digest FROM signed WHERE kind = ? AND task = ? AND round = ? AND context = ?", key
         ).fetchone()
-        kept: str = row[0]
-        return kept
+        stored: str = row[0]
+        return stored
 
 
-class RuledSigner:
+class ValidatingSigner:
     """A signer that asks the chain first, and signs once."""
 
     def __init__(
-        self, signer: Signer, domain: Domain, chain: ChainView, clock: Clock, record: SignedRecord
+        self, signer: Signer, domain: Domain, chain: ChainView, clock: Clock, signature_log: SignatureLog
     ) -> None:
         self._signer = signer
         self._domain = domain
         self._chain = chain
-        self._record = record
+        self._signature_log = signature_log
         self._checks = NodeChecks(signer.node, chain, clock)
 
     @property
@@ -91,16 +91,16 @@ class RuledSigner:
         return self._signer.address()
 
     def sign(self, message: RoundMessage) -> str:
-        """Sign a message that the rules permit. Raises NodeRefusal, ChainUnavailable."""
-        self._require_its_round(message)
+        """Sign a message that the rules permit. Raises NodeRefusalError, ChainUnavailableError."""
+        self._validate(message)
         digest = digest_text(message.digest(self._domain))
         try:
-            kept = self._record.keep(message, digest)
+            stored = self._signature_log.store(message, digest)
         except sqlite3.Error as error:
             log.warning("the record of what was signed: %s", error)
-            raise NodeRefusal("signer_unavailable", "what is signed cannot be written down") from error
-        if kept != digest:
-            raise NodeRefusal(
+            raise NodeRefusalError("signer_unavailable", "what is signed cannot be written down") from error
+        if stored != digest:
+            raise NodeRefusalError(
                 "signed_another",
                 f"another {type(message).__name__.lower()} was signed for round {message.round} "
                 f"of task {message.task}",
@@ -108,28 +108,30 @@ class RuledSigner:
         return self._signer.sign(message)
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        """Say who the node is in a round that is open. Raises NodeRefusal, ChainUnavailable."""
+        """Say who the node is in a round that is open. Raises NodeRefusalError, ChainUnavailableError."""
         phase = self._chain.round(task, round_number).phase
         if phase is Phase.NONE or phase.closed:
-            raise NodeRefusal("wrong_phase", f"round {round_number} of task {task} is not open")
+            raise NodeRefusalError("wrong_phase", f"round {round_number} of task {task} is not open")
         return self._signer.identify(task, round_number, challenge)
 
-    def _require_its_round(self, message: RoundMessage) -> None:
+    def _validate(self, message: RoundMessage) -> None:
         if message.node != self.node:
-            raise NodeRefusal("foreign_node", f"this signs for {self.node}, not for {message.node}")
-        facts = self._chain.round(message.task, message.round)
-        wanted = PHASE_OF[_stage(message)]
-        if facts.phase is not wanted:
-            raise NodeRefusal("wrong_phase", f"the round is in phase {facts.phase.label}, not {wanted.label}")
-        self._checks.require_in_time(facts)
-        if message.context != facts.context:
-            raise NodeRefusal("wrong_context", "the message's context is not the round's")
+            raise NodeRefusalError("foreign_node", f"this signs for {self.node}, not for {message.node}")
+        view = self._chain.round(message.task, message.round)
+        wanted = STAGE_PHASES[_stage(message)]
+        if view.phase is not wanted:
+            raise NodeRefusalError(
+                "wrong_phase", f"the round is in phase {view.phase.label}, not {wanted.label}"
+            )
+        self._checks.require_in_time(view)
+        if message.context != view.context:
+            raise NodeRefusalError("wrong_context", "the message's context is not the round's")
         if isinstance(message, Proposal):
-            self._checks.require_drawn(facts.proposers, "proposer")
+            self._checks.require_drawn(view.proposers, "proposer")
         else:
-            self._checks.require_drawn(facts.voters, "voter")
+            self._checks.require_drawn(view.voters, "voter")
         if self.node not in self._chain.task(message.task).approved:
-            raise NodeRefusal("not_approved", f"{self.node} has not approved task {message.task}")
+            raise NodeRefusalError("not_approved", f"{self.node} has not approved task {message.task}")
         self._checks.require_signing_key(self.address())
 
 

@@ -5,14 +5,14 @@ from typing import Protocol
 from contracts.protocol.messages import Attestation, Commit, Domain, Proposal
 from contracts.protocol.signatures import personal_digest, sign
 from tier_global.keys import SigningKey
-from tier_global.rounds.exchange import identity_text
+from tier_global.rounds.exchange import build_identity_text
 
 RoundMessage = Proposal | Commit | Attestation
 """What a node signs in a round; openings and reveals need no signature."""
 
 
 class Signer(Protocol):
-    """Signs for one node. Every method may raise NodeRefusal."""
+    """Signs for one node. Every method may raise NodeRefusalError."""
 
     @property
     def node(self) -> str:
@@ -47,5 +47,5 @@ class KeySigner:
         return message.sign(self._domain, self._key.reveal())
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        text = identity_text(self._domain.chain_id, self._node, task, round_number, challenge)
+        text = build_identity_text(self._domain.chain_id, self._node, task, round_number, challenge)
         return sign(personal_digest(text), self._key.reveal())

@@ -20,13 +20,13 @@ from collegium.http.retry import patiently
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
-from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
+from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.signer.signing import RoundMessage, Signer
 
 _MAX_BYTES = 1 << 14
-_QUESTION_S = 5.0
+_REQUEST_TIMEOUT_S = 5.0
 """How long a question may take to arrive."""
-_ANSWER_S = 60.0
+_RESPONSE_TIMEOUT_S = 60.0
 """How long an answer may take: the signer asks the chain several times."""
 
 log = logging.getLogger("collegium.signer")
@@ -36,50 +36,50 @@ class _Wire(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class AddressQuestion(_Wire):
+class AddressRequest(_Wire):
     """Whom do you sign for?"""
 
-    ask: Literal["address"] = "address"
+    kind: Literal["address"] = "address"
 
 
-class IdentifyQuestion(_Wire):
+class SignIdentityRequest(_Wire):
     """Say who the node is, in one round."""
 
-    ask: Literal["identify"] = "identify"
+    kind: Literal["identify"] = "identify"
     task: TaskNumber
     round: RoundNumber
     challenge: Digest
 
 
-class ProposalQuestion(_Wire):
+class SignProposalRequest(_Wire):
     """Sign a proposal."""
 
-    ask: Literal["proposal"] = "proposal"
+    kind: Literal["proposal"] = "proposal"
     message: Proposal
 
 
-class CommitQuestion(_Wire):
+class SignCommitRequest(_Wire):
     """Sign a commitment."""
 
-    ask: Literal["commit"] = "commit"
+    kind: Literal["commit"] = "commit"
     message: Commit
 
 
-class AttestationQuestion(_Wire):
+class SignAttestationRequest(_Wire):
     """Sign an attestation."""
 
-    ask: Literal["attestation"] = "attestation"
+    kind: Literal["attestation"] = "attestation"
     message: Attestation
 
 
-Question = Annotated[
-    AddressQuestion | IdentifyQuestion | ProposalQuestion | CommitQuestion | AttestationQuestion,
-    Field(discriminator="ask"),
+SignerRequest = Annotated[
+    AddressRequest | SignIdentityRequest | SignProposalRequest | SignCommitRequest | SignAttestationRequest,
+    Field(discriminator="kind"),
 ]
-_QUESTIONS: TypeAdapter[Question] = TypeAdapter(Question)
+_REQUEST_ADAPTER: TypeAdapter[SignerRequest] = TypeAdapter(SignerRequest)
 
 
-class SignerAnswer(_Wire):
+class SignerResponse(_Wire):
     """An account or a signature; or why there is none."""
 
     address: Address | None = None
@@ -89,7 +89,7 @@ class SignerAnswer(_Wire):
 
 
 @contextmanager
-def listening(path: Path) -> Iterator[socket.socket]:
+def listen(path: Path) -> Iterator[socket.socket]:
     """A socket at ``path``, in a folder that only its owner can enter; what a dead signer left is replaced.
 
     Raises:
@@ -98,7 +98,7 @@ def listening(path: Path) -> Iterator[socket.socket]:
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         _require_own_folder(path.parent)
-        _remove_dead(path)
+        _remove_stale_socket(path)
         server = socket.socket(socket.AF_UNIX)
         with _address(path) as address:
             server.bind(address)
@@ -118,61 +118,63 @@ def serve(server: socket.socket, signer: Signer) -> None:
     while True:
         connection, _ = server.accept()
         with connection:
-            connection.settimeout(_QUESTION_S)
+            connection.settimeout(_REQUEST_TIMEOUT_S)
             try:
                 if _peer_uid(connection) != os.geteuid():
                     log.warning("a process of another user was turned away")
                     continue
-                reply = answer(_read(connection), signer)
+                reply = handle_request(_read(connection), signer)
                 connection.sendall(reply.model_dump_json().encode())
             except OSError as error:
                 log.warning("a question was not answered: %s", error)
 
 
-def answer(question: bytes, signer: Signer) -> SignerAnswer:
+def handle_request(request: bytes, signer: Signer) -> SignerResponse:
     """The answer to one question, whatever its bytes are."""
     try:
-        asked = _QUESTIONS.validate_json(question)
+        parsed = _REQUEST_ADAPTER.validate_json(request)
     except ValidationError as error:
-        return SignerAnswer(
+        return SignerResponse(
             refusal="malformed", reason=str(error.errors(include_input=False)[0]["msg"])[:300]
         )
     try:
-        match asked:
-            case AddressQuestion():
-                return SignerAnswer(address=signer.address())
-            case IdentifyQuestion():
-                return SignerAnswer(signature=signer.identify(asked.task, asked.round, asked.challenge))
+        match parsed:
+            case AddressRequest():
+                return SignerResponse(address=signer.address())
+            case SignIdentityRequest():
+                return SignerResponse(signature=signer.identify(parsed.task, parsed.round, parsed.challenge))
             case _:
-                reply = SignerAnswer(signature=signer.sign(asked.message))
-                log.info("%s signed, round %d of task %d", asked.ask, asked.message.round, asked.message.task)
+                reply = SignerResponse(signature=signer.sign(parsed.message))
+                log.info(
+                    "%s signed, round %d of task %d", parsed.kind, parsed.message.round, parsed.message.task
+                )
                 return reply
-    except NodeRefusal as refusal:
-        log.warning("%s refused (%s): %s", asked.ask, refusal.code, refusal)
-        return SignerAnswer(refusal=refusal.code, reason=str(refusal))
-    except ChainUnavailable as error:
+    except NodeRefusalError as refusal:
+        log.warning("%s refused (%s): %s", parsed.kind, refusal.code, refusal)
+        return SignerResponse(refusal=refusal.code, reason=str(refusal))
+    except ChainUnavailableError as error:
         log.warning("the chain: %s", error)
-        return SignerAnswer(
+        return SignerResponse(
             refusal="chain_unavailable", reason="the signer's chain endpoint gives no usable answer"
         )
     except ProtocolError as error:
-        return SignerAnswer(refusal=error.code, reason=str(error))
+        return SignerResponse(refusal=error.code, reason=str(error))
 
 
 class SocketSigner:
-    """The signer that a process serves at a socket; one that is away is waited for, for ``patience_s``."""
+    """The signer that a process serves at a socket; one that is away is waited for, for ``retry_timeout_s``."""
 
-    def __init__(self, node: str, path: Path, patience_s: float = 0.0) -> None:
+    def __init__(self, node: str, path: Path, retry_timeout_s: float = 0.0) -> None:
         self._node = node
         self._path = path
-        self._patience_s = patience_s
+        self._retry_timeout_s = retry_timeout_s
 
     @property
     def node(self) -> str:
         return self._node
 
     def address(self) -> str:
-        address = self._ask(AddressQuestion()).address
+        address = self._call(AddressRequest()).address
         if address is None:
             raise _unusable()
         return address
@@ -180,49 +182,49 @@ class SocketSigner:
     def sign(self, message: RoundMessage) -> str:
         match message:
             case Proposal():
-                return self._signature(ProposalQuestion(message=message))
+                return self._signature(SignProposalRequest(message=message))
             case Commit():
-                return self._signature(CommitQuestion(message=message))
+                return self._signature(SignCommitRequest(message=message))
             case Attestation():
-                return self._signature(AttestationQuestion(message=message))
+                return self._signature(SignAttestationRequest(message=message))
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        return self._signature(IdentifyQuestion(task=task, round=round_number, challenge=challenge))
+        return self._signature(SignIdentityRequest(task=task, round=round_number, challenge=challenge))
 
-    def _signature(self, question: _Wire) -> str:
-        signature = self._ask(question).signature
+    def _signature(self, request: _Wire) -> str:
+        signature = self._call(request).signature
         if signature is None:
             raise _unusable()
         return signature
 
-    def _ask(self, question: _Wire) -> SignerAnswer:
-        return patiently(lambda: self._ask_once(question), _SignerAway, self._patience_s)
+    def _call(self, request: _Wire) -> SignerResponse:
+        return patiently(lambda: self._call_once(request), _SignerUnavailableError, self._retry_timeout_s)
 
-    def _ask_once(self, question: _Wire) -> SignerAnswer:
+    def _call_once(self, request: _Wire) -> SignerResponse:
         try:
             with socket.socket(socket.AF_UNIX) as connection:
-                connection.settimeout(_ANSWER_S)
+                connection.settimeout(_RESPONSE_TIMEOUT_S)
                 with _address(self._path) as address:
                     connection.connect(address)
                 if _peer_uid(connection) != os.geteuid():
-                    raise NodeRefusal("signer_unavailable", "the node's signer is another user's")
-                connection.sendall(question.model_dump_json().encode())
+                    raise NodeRefusalError("signer_unavailable", "the node's signer is another user's")
+                connection.sendall(request.model_dump_json().encode())
                 connection.shutdown(socket.SHUT_WR)
-                reply = SignerAnswer.model_validate_json(_read(connection))
+                reply = SignerResponse.model_validate_json(_read(connection))
         except (OSError, ValidationError) as error:
             log.warning("the signer at %s: %s", self._path, error)
             raise _unusable() from error
         if reply.refusal is not None:
-            raise NodeRefusal(reply.refusal, f"the node's signer refuses: {reply.reason}")
+            raise NodeRefusalError(reply.refusal, f"the node's signer refuses: {reply.reason}")
         return reply
 
 
-class _SignerAway(NodeRefusal):
+class _SignerUnavailableError(NodeRefusalError):
     """No signer serves the socket now, or it ended in the middle of an answer."""
 
 
-def _unusable() -> NodeRefusal:
-    return _SignerAway("signer_unavailable", "the node's signer gives no usable answer")
+def _unusable() -> NodeRefusalError:
+    return _SignerUnavailableError("signer_unavailable", "the node's signer gives no usable answer")
 
 
 def _read(connection: socket.socket) -> bytes:
@@ -256,7 +258,7 @@ def _require_own_folder(folder: Path) -> None:
         raise SetupError(f"others than you can enter {folder}: run chmod 700 on it")
 
 
-def _remove_dead(path: Path) -> None:
+def _remove_stale_socket(path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             with _address(path) as address:

@@ -26,10 +26,10 @@ from flwr.supercore.constant import TaskType
 from collegium.http.proxies import find_outbound_port
 from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.flower.bundle import installed_bundle
-from tier_global.flower_patches.server_app_runner import coordinate_run
-from tier_global.flower_patches.task_executor import FlowerApi, Work, do_tasks
+from tier_global.flower_patches.server_app_runner import run_server_app
+from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
 from tier_global.keys import write_private
-from tier_global.logs import show_logs
+from tier_global.logs import configure_logging
 from tier_global.superlink import server_app
 
 _OWN_VARIABLES = "COLLEGIUM_"
@@ -50,7 +50,7 @@ class SuperLinkSettings:
     writes: tuple[Path, ...]
 
     @classmethod
-    def of(cls, options: list[str]) -> "SuperLinkSettings":
+    def from_options(cls, options: list[str]) -> "SuperLinkSettings":
         """From the command line; other options than these are the SuperLink's own matter."""
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         parser.add_argument("--insecure", action="store_true")
@@ -73,8 +73,8 @@ class SuperLinkSettings:
 
 def main() -> int:
     """Be the SuperLink until a signal says stop or it ends; its exit code."""
-    settings = SuperLinkSettings.of(sys.argv[1:])
-    show_logs()
+    settings = SuperLinkSettings.from_options(sys.argv[1:])
+    configure_logging()
     try:
         require_sandbox_support()
     except SandboxError as error:
@@ -84,9 +84,9 @@ def main() -> int:
     coordinators.mkdir(parents=True, exist_ok=True)
     secret_file = home / "superexec.secret"
     write_private(secret_file, secrets.token_hex(32))
-    kept = Sandbox(read=settings.reads, write=(home, *settings.writes))
+    sandbox = Sandbox(read=settings.reads, write=(home, *settings.writes))
     superlink = subprocess.Popen(
-        kept.command(
+        sandbox.command(
             [
                 *(sys.executable, "-P", "-m", "tier_global.superlink.daemon", str(os.getpid())),
                 *(*settings.options, "--isolation", "process"),
@@ -103,19 +103,19 @@ def main() -> int:
     api = FlowerApi(f"{address}:{settings.port}", root, secret_file.read_bytes())
     # What coordinators keep beside: so that nothing else of the SuperLink's folder is theirs.
     os.environ["FLWR_HOME"] = str(coordinators)
-    work = Work(
-        kinds=[TaskType.SERVER_APP],
-        do=partial(coordinate_run, api, (installed_bundle(),)),
-        keeps=partial(coordinator_keeps, settings, coordinators, os.environ),
+    handler = TaskHandler(
+        task_types=[TaskType.SERVER_APP],
+        run=partial(run_server_app, api, (installed_bundle(),)),
+        build_sandbox=partial(build_coordinator_sandbox, settings, coordinators, os.environ),
     )
-    with api.for_tasks() as client:
+    with api.executor_client() as client:
         while superlink.poll() is None:
             # A coordinator that is killed costs its own run only, which Flower notices within half a minute.
-            do_tasks(client, work, goes_on=lambda: superlink.poll() is None)
+            run_tasks(client, handler, should_continue=lambda: superlink.poll() is None)
     return superlink.returncode
 
 
-def coordinator_keeps(
+def build_coordinator_sandbox(
     settings: SuperLinkSettings, coordinators: Path, environment: Mapping[str, str]
 ) -> Sandbox:
     """What a coordinator keeps of the machine."""

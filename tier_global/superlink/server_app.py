@@ -15,10 +15,10 @@ from collegium.system.clock import SystemClock
 from contracts.protocol.deployment import Deployment
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalFile, NoJournal
-from tier_global.coordinator.node_id_cache import ConnectionBookFile
+from tier_global.coordinator.node_id_cache import FileNodeIdCache
 from tier_global.errors import SetupError
-from tier_global.flower_patches.reply_fetcher import FlowerAnswers
-from tier_global.logs import show_logs
+from tier_global.flower_patches.reply_fetcher import ReplyFetcher
+from tier_global.logs import configure_logging
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.superlink.flower_mailbox import FlowerMailbox
 
@@ -35,26 +35,26 @@ app = ServerApp()
 @app.main()
 def coordinate(grid: Grid, context: Context) -> None:
     """Conduct the round that the run configuration names."""
-    show_logs()
+    configure_logging()
     journal = os.environ.get(JOURNAL_VARIABLE)
     task, round_number = _number(context, "task"), _number(context, "round")
-    with _folder_of(task) as folder:
+    with _scratch_folder(task) as folder:
         Coordinator(
             task,
             round_number,
             hub=HttpHub(_variable(URL_VARIABLE), _file(TOKEN_VARIABLE).decode().strip()),
-            mailbox=FlowerMailbox(grid, FlowerAnswers.of(grid), SystemClock()),
+            mailbox=FlowerMailbox(grid, ReplyFetcher.from_grid(grid), SystemClock()),
             domain=Deployment.parse(_file(DEPLOYMENT_VARIABLE)).rounds_domain,
             clock=SystemClock(),
             journal=JournalFile(Path(journal)) if journal else NoJournal(),
-            book=ConnectionBookFile(flower_home() / "collegium-connections.json"),
+            node_id_cache=FileNodeIdCache(flower_home() / "collegium-connections.json"),
             folder=folder,
             registered_only=_flag(REGISTERED_VARIABLE),
         ).run()
 
 
 @contextmanager
-def _folder_of(task: int) -> Iterator[Path]:
+def _scratch_folder(task: int) -> Iterator[Path]:
     """An empty folder for a coordinator's files. Those of killed coordinators go: nobody holds their lock."""
     folders = flower_home() / "collegium-files"
     folders.mkdir(mode=0o700, parents=True, exist_ok=True)

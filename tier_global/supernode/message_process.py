@@ -30,14 +30,14 @@ from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, 
 from collegium.system.parent_process import die_with_parent
 from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import CONFIG_VARIABLE
-from tier_global.errors import BundleRefused
+from tier_global.errors import BundleRefusedError
 from tier_global.flower.bundle import require_allowed
-from tier_global.flower_patches.task_executor import FlowerApi, Work, do_tasks
-from tier_global.logs import show_logs
+from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
+from tier_global.logs import configure_logging
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import open_record
-from tier_global.supernode.client_app import app, failed
-from tier_global.supernode.message_sandbox import confinement_of
+from tier_global.node.factory import open_node_database
+from tier_global.supernode.client_app import app, build_failure_reply
+from tier_global.supernode.message_sandbox import build_node_sandbox
 
 log = logging.getLogger("collegium.node")
 
@@ -48,19 +48,19 @@ def reply_to(message: Message, context: Context, bundle: bytes) -> Message:
         config = NodeConfig.load(Path(os.environ[CONFIG_VARIABLE]))
         try:
             require_allowed(bundle, config.allowed_bundles)
-        except BundleRefused as refusal:
+        except BundleRefusedError as refusal:
             log.warning("refused: %s", refusal)
-            with open_record(config) as record:
-                record.note_refused_bundle(refusal.digest)
+            with open_node_database(config) as database:
+                database.record_refused_bundle(refusal.digest)
             return Message(Error(ErrorCode.INVALID_FAB, str(refusal)), reply_to=message)
         return app(message=message, context=context)
     except Exception:
-        return failed(message)
+        return build_failure_reply(message)
 
 
 def answer(api: FlowerApi, token: str) -> None:
     """Answer the message that the token is for."""
-    with api.for_task(token, "flwr-clientapp") as client:
+    with api.task_client(token, "flwr-clientapp") as client:
         try:
             message, context, _, bundle = pull_task_input(client)
             push_message(client, reply_to(message, context, bundle.content), context)
@@ -70,8 +70,8 @@ def answer(api: FlowerApi, token: str) -> None:
         push_task_output(client=client, context=context, sub_status=SubStatus.COMPLETED, details="")
 
 
-def _keeps() -> Sandbox:
-    return confinement_of(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE])), Path(os.environ["TMPDIR"]))
+def _build_sandbox() -> Sandbox:
+    return build_node_sandbox(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE])), Path(os.environ["TMPDIR"]))
 
 
 def main() -> int:
@@ -84,11 +84,11 @@ def main() -> int:
     die_with_parent(arguments.parent)
     # flwr interrupts a process whose task was taken back. Its work goes on, into the node's record.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
-    show_logs()
+    configure_logging()
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
-    with api.for_tasks() as client:
+    with api.executor_client() as client:
         # Whatever the hub calls a run, its messages come here.
-        do_tasks(client, Work(list(TaskType), partial(answer, api), _keeps))
+        run_tasks(client, TaskHandler(list(TaskType), partial(answer, api), _build_sandbox))
     return 1
 
 

@@ -14,16 +14,16 @@ from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_supp
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
-_WRITTEN = ("state_folder", "admin_kit", "tracking")
+_WRITABLE_KEYS = ("state_folder", "admin_kit", "tracking")
 """Where in the table ``network`` folders are named that the inner tier writes to."""
-_READ = ("data_folder", "model_cache", "policy_file")
-_FOLDER_OF_CURVES = "tensorboard:"
+_READABLE_KEYS = ("data_folder", "model_cache", "policy_file")
+_TENSORBOARD_PREFIX = "tensorboard:"
 """What comes before it in ``tracking``."""
 
 
-def confinement_of(config: NodeConfig, scratch_folder: Path) -> Sandbox:
+def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
     """What the node of ``config`` needs to answer."""
-    named = dict(_named(config))
+    named = dict(_network_paths(config))
     own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:
         own.append(config.key_file)
@@ -64,32 +64,32 @@ def require_confinement() -> None:
         raise SetupError(str(error)) from error
 
 
-def _named(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
+def _network_paths(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
     """The files and folders that the table ``network`` names, and whether each is written to."""
-    for name, value in _texts("", config.network):
-        if name not in (*_READ, *_WRITTEN):
+    for name, value in _iter_strings("", config.network):
+        if name not in (*_READABLE_KEYS, *_WRITABLE_KEYS):
             continue  # a hospital may be called like a folder of the node's
-        if name == "tracking" and not value.startswith(_FOLDER_OF_CURVES):
+        if name == "tracking" and not value.startswith(_TENSORBOARD_PREFIX):
             continue  # a server's address
-        path = (config.file.parent / value.removeprefix(_FOLDER_OF_CURVES)).resolve()
-        if name in _WRITTEN:
+        path = (config.file.parent / value.removeprefix(_TENSORBOARD_PREFIX)).resolve()
+        if name in _WRITABLE_KEYS:
             # The inner tier would make it, and could not.
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         # Of a file its folder, so that one which takes its place is read too. None that holds the node's key:
         # an empty text, say, names the folder of the node.
         for reached in (path.parent, path) if path.is_file() else (path,):
             if reached.exists() and not config.key_file.is_relative_to(reached):
-                yield reached, name in _WRITTEN
+                yield reached, name in _WRITABLE_KEYS
                 break
 
 
-def _texts(name: str, value: object) -> Iterator[tuple[str, str]]:
+def _iter_strings(name: str, value: object) -> Iterator[tuple[str, str]]:
     """All texts in a table, each with the name that it has."""
     if isinstance(value, str):
         yield name, value
     elif isinstance(value, dict):
         for key, inner in value.items():
-            yield from _texts(key, inner)
+            yield from _iter_strings(key, inner)
     elif isinstance(value, list):
         for inner in value:
-            yield from _texts(name, inner)
+            yield from _iter_strings(name, inner)

@@ -81,7 +81,7 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     """The daemon and the process that answers its messages, with a new secret between them."""
     secret_file = config.state_folder / "runtime.secret"
     write_private(secret_file, secrets.token_hex(32))
-    link, port = httpx.URL(config.link_url), config.supernode_port
+    link, port = httpx.URL(config.effective_superlink_url), config.supernode_port
     host = f"[{link.host}]" if ":" in link.host else link.host
     # -P: the folder that the operator happens to be in holds no modules.
     module = (sys.executable, "-P", "-m")
@@ -134,7 +134,7 @@ def require_free(config: NodeConfig) -> None:
 
 
 def _link_options(config: NodeConfig) -> list[str]:
-    if not config.link_url.startswith("https://"):
+    if not config.effective_superlink_url.startswith("https://"):
         return ["--insecure"]
     files = {
         "--root-certificates": config.hub_ca_file,

@@ -298,9 +298,7 @@ def _project_name(network: str) -> str:
 
 
 def _missing_ca_error(folder: Path) -> InvalidInputError:
-    return InvalidInputError(
-        f"the network's authority is not in {folder}: bring it back, or set authority_folder"
-    )
+    return InvalidInputError(f"the network's authority is not in {folder}: bring it back, or set ca_folder")
 
 
 def _format_fingerprint(fingerprint: str) -> str:

@@ -20,7 +20,7 @@ from tests.support.databases import Databases, all_rows
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig, confirm_link
 from tests.support.orchestrator_rig import NETWORKS
 from tier_global.cli import sign_in as node_side
-from tier_global.errors import NodeRefusal
+from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
 
 URL = "http://127.0.0.1:8080"
@@ -200,13 +200,13 @@ def test_strangers_get_no_challenge(rig: Rig) -> None:
 
 
 def test_a_node_signs_for_the_hub_that_it_dialled_only(rig: Rig) -> None:
-    with pytest.raises(NodeRefusal, match="calls itself"):
+    with pytest.raises(NodeRefusalError, match="calls itself"):
         sign_in(rig, url="http://other.test")
 
 
 def test_a_node_does_not_sign_into_the_future(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_side.time, "time", lambda: 0.0)
-    with pytest.raises(NodeRefusal, match="clock"):
+    with pytest.raises(NodeRefusalError, match="clock"):
         sign_in(rig)
 
 

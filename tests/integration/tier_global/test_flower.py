@@ -187,7 +187,7 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
         "inner_command": [sys.executable, str(REPOSITORY / "tests/support/inner_double.py")],
-        "declares_status": False,
+        "reports_status": False,
         "allowed_bundles": [installed_bundle()],
         **settings,
     }

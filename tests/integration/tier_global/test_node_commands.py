@@ -28,12 +28,12 @@ from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
 from tier_global.cli.cli import app
-from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.keys import create_key, write_private
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.factory import open_record
+from tier_global.node.factory import open_node_database
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.rounds.stages import Stage
@@ -115,19 +115,19 @@ def test_the_policy_of_the_newest_approval_is_read(world: World) -> None:
 
     assert before != digest == chain.approved_policy_digest(task, node.address)
     assert chain.approved_policy_digest(other, node.address) == before
-    with pytest.raises(NodeRefusal, match="no approval"):
+    with pytest.raises(NodeRefusalError, match="no approval"):
         chain.approved_policy_digest(task, world.deployment.anchors)
 
 
 def test_a_chain_that_is_not_there_is_said_so(world: World) -> None:
     chain = JsonRpcChainView("http://127.0.0.1:9", world.deployment)
-    with pytest.raises(ChainUnavailable):
+    with pytest.raises(ChainUnavailableError):
         chain.round(1, 1)
 
 
 def test_a_contract_that_is_not_there_is_said_so(world: World) -> None:
     elsewhere = world.deployment.model_copy(update={"lens": world.deployment.anchors})
-    with pytest.raises(ChainUnavailable):
+    with pytest.raises(ChainUnavailableError):
         JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
 
 
@@ -444,8 +444,8 @@ def test_a_node_hands_in_every_answer_without_the_hub(
         return {"node": node, "task": task, "round": 1, "context": chain.round(task, 1).context}
 
     def keep(answer: Any) -> None:
-        with open_record(NodeConfig.load(config)) as record:
-            record.keep(answer, task, 1, header()["context"])
+        with open_node_database(NodeConfig.load(config)) as record:
+            record.store(answer, task, 1, header()["context"])
 
     def hand_in(payer: Path = rich) -> str:
         options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
@@ -486,8 +486,8 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
 
     before = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
     world.admit(node, 9)
-    with open_record(NodeConfig.load(Path(config))) as record:
-        record.note_failure(
+    with open_node_database(NodeConfig.load(Path(config))) as record:
+        record.record_failure(
             1, 2, Stage.TRAIN, "policy_refused", "hospital-1 does not allow more than 4 steps"
         )
     after = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
@@ -556,13 +556,13 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
         proposal.require_signer(world.deployment.rounds_domain, signature, node)
         os.kill(signer.pid, signal.SIGKILL)
         signer.wait()
-    with pytest.raises(NodeRefusal, match="no usable answer"):
+    with pytest.raises(NodeRefusalError, match="no usable answer"):
         client.sign(proposal)
     with running_signer(config, path):
         assert client.sign(proposal) == signature
-        with pytest.raises(NodeRefusal, match="another proposal was signed"):
+        with pytest.raises(NodeRefusalError, match="another proposal was signed"):
             client.sign(another)
-        with pytest.raises(NodeRefusal, match="round 7 of task"):
+        with pytest.raises(NodeRefusalError, match="round 7 of task"):
             client.identify(task, 7, "0x" + "42" * 32)
 
 

@@ -13,8 +13,8 @@ from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
 from contracts.sanitize import MAX_LOGGED_CHARACTERS, first_fault
 from tests.support.global_sim import Sim, SimMailbox
-from tier_global.coordinator.mailbox import Arrival
-from tier_global.logs import BoundedFormatter
+from tier_global.coordinator.mailbox import Delivery
+from tier_global.logs import SanitizingFormatter
 from tier_global.rounds.exchange import IdentifyReply, RefusalReply, Reply, TrainReply
 
 MEGABYTE = 1_000_000
@@ -26,7 +26,7 @@ def log() -> Iterator[io.StringIO]:
     """What the coordinator's log has got."""
     stream, logger = io.StringIO(), logging.getLogger("collegium.coordinator")
     handler = logging.StreamHandler(stream)
-    handler.setFormatter(BoundedFormatter("%(message)s"))
+    handler.setFormatter(SanitizingFormatter("%(message)s"))
     logger.addHandler(handler)
     yield stream
     logger.removeHandler(handler)
@@ -55,12 +55,12 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     )
     collect = SimMailbox.collect
 
-    def collect_from_a_liar(mailbox: SimMailbox) -> list[Arrival]:
+    def collect_from_a_liar(mailbox: SimMailbox) -> list[Delivery]:
         return [
-            Arrival(arrival.letter, reply)
-            if isinstance(arrival.reply, IdentifyReply) and arrival.reply.node == opening.node
-            else arrival
-            for arrival in collect(mailbox)
+            Delivery(delivery.letter, reply)
+            if isinstance(delivery.reply, IdentifyReply) and delivery.reply.node == opening.node
+            else delivery
+            for delivery in collect(mailbox)
         ]
 
     monkeypatch.setattr(SimMailbox, "collect", collect_from_a_liar)

@@ -17,8 +17,8 @@ from tests.support.node_settings import set_settings
 from tier_global.flower.bundle import installed_bundle
 from tier_global.node.config import NodeConfig
 from tier_global.superlink import server_app
-from tier_global.superlink.__main__ import SuperLinkSettings, coordinator_keeps
-from tier_global.supernode.message_sandbox import confinement_of, make_scratch_folder
+from tier_global.superlink.__main__ import SuperLinkSettings, build_coordinator_sandbox
+from tier_global.supernode.message_sandbox import build_node_sandbox, make_scratch_folder
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace
@@ -71,7 +71,9 @@ def test_a_coordinator_reads_its_token_and_no_other_secret_of_the_hub(tmp_path: 
         server_app.URL_VARIABLE: "https://hub.example.org",
     }
 
-    kept = coordinator_keeps(SuperLinkSettings.of(["--port", "9000"]), coordinators, environment)
+    kept = build_coordinator_sandbox(
+        SuperLinkSettings.from_options(["--port", "9000"]), coordinators, environment
+    )
 
     assert readable(kept, files.values()) == {
         files["tokens/coordinator"],
@@ -93,7 +95,9 @@ def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
         "--ssl-ca-certfile",
         "tls/root",
     ]
-    settings = SuperLinkSettings.of([str(tmp_path / part) if "/" in part else part for part in options])
+    settings = SuperLinkSettings.from_options(
+        [str(tmp_path / part) if "/" in part else part for part in options]
+    )
 
     kept = Sandbox(read=settings.reads)
 
@@ -107,7 +111,7 @@ def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
     def make(**settings: object) -> tuple[Sandbox, Mapping[str, Path]]:
         files = write_files(
             tmp_path,
-            *("node/node.key", "node/flower", "node/deployment.json", "node/state/record.sqlite"),
+            *("node/node.key", "node/flower", "node/deployment.json", "node/state/node.sqlite"),
             *("hospital/records/train.jsonl", "neighbour/records/train.jsonl", "node/signer/signed.sqlite"),
         )
         network = {
@@ -130,7 +134,7 @@ def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
         config_file = set_settings(tmp_path / "node" / "node.toml", **config)
         scratch_folder = tmp_path / "scratch"
         scratch_folder.mkdir()
-        return confinement_of(NodeConfig.load(config_file), scratch_folder), files
+        return build_node_sandbox(NodeConfig.load(config_file), scratch_folder), files
 
     return make
 
@@ -150,7 +154,7 @@ def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
 
     assert readable(kept, files.values()) == {
         files["node/deployment.json"],
-        files["node/state/record.sqlite"],
+        files["node/state/node.sqlite"],
         files["hospital/records/train.jsonl"],
     }
 

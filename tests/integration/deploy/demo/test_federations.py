@@ -63,7 +63,7 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     set_settings(
         layout.node_settings(NETWORK),
         **CONFIG,
-        authority_folder=str(CA_FOLDER),
+        ca_folder=str(CA_FOLDER),
         network=network | {"sites": sites},
     )
     supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER_KIT])

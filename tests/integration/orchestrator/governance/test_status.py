@@ -32,9 +32,9 @@ from tier_global.cli.declaring import (
     StatusReporter,
     query_status_in_sandbox,
 )
-from tier_global.errors import InnerJobFailed
+from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
-from tier_global.node.heartbeat import keep_news
+from tier_global.node.heartbeat import save_heartbeats
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, EGRESS = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/egress"
@@ -164,7 +164,7 @@ class Running:
 
     def hears(self, *news: SiteHeartbeat) -> None:
         (self.folder / HEARTBEATS_FILE).write_bytes(HEARTBEATS.dump_json(news))
-        keep_news(self.folder, self.folder / "sites")
+        save_heartbeats(self.folder, self.folder / "sites")
         self.sleep(POLL_INTERVAL_S)
 
     def ailments(self) -> list[str | None]:
@@ -220,5 +220,5 @@ def test_the_inner_tier_is_asked_and_cannot_read_the_key(tmp_path: Path) -> None
         (tmp_path / name).touch()
     assert query_status_in_sandbox(NodeConfig.load(file)).sites == (SiteStatus(name="one"),)
     set_settings(file, inner_command=["sh", "-c", f"cat {tmp_path}/node.key && exit 8; exit 7"])
-    with pytest.raises(InnerJobFailed, match="exit code 7"):
+    with pytest.raises(InnerJobError, match="exit code 7"):
         query_status_in_sandbox(NodeConfig.load(file))

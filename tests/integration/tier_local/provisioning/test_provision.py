@@ -47,7 +47,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
     provision.create_ca(folder / "authority", NETWORK, "localhost", 8102)
     sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": sites}
-    return set_settings(folder / "node.toml", **CONFIG, authority_folder="authority", network=network)
+    return set_settings(folder / "node.toml", **CONFIG, ca_folder="authority", network=network)
 
 
 def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:

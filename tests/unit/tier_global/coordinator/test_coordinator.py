@@ -20,8 +20,8 @@ from contracts.protocol.views import TaskView
 from contracts.task.parent import Parent, next_parent, read_parent
 from tests.support.global_sim import DOMAIN, INITIAL_ADAPTER, MANIFEST, PHASE_S, SPEC, Sim
 from tests.support.task_specs import changed
-from tier_global.coordinator.mailbox import Arrival
-from tier_global.errors import InnerJobFailed, InnerJobRefused, RoundOverdue
+from tier_global.coordinator.mailbox import Delivery
+from tier_global.errors import InnerJobError, InnerJobRefusedError, RoundOverdueError
 from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import (
     CommitReply,
@@ -31,7 +31,7 @@ from tier_global.rounds.exchange import (
     TrainReply,
     TrainRequest,
 )
-from tier_global.superlink.flower_mailbox import _arrival
+from tier_global.superlink.flower_mailbox import _to_delivery
 
 
 @pytest.fixture
@@ -135,12 +135,12 @@ def test_a_failing_inner_job_costs_only_that_node(sim: Sim, monkeypatch: pytest.
 
 
 def _fail(*_: object) -> None:
-    raise InnerJobFailed("the inner train job ended with exit code 1")
+    raise InnerJobError("the inner train job ended with exit code 1")
 
 
-@pytest.mark.parametrize("failure", [InnerJobFailed("exit code 1"), InnerJobRefused("hours")])
+@pytest.mark.parametrize("failure", [InnerJobError("exit code 1"), InnerJobRefusedError("hours")])
 def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch, failure: InnerJobFailed
+    sim: Sim, monkeypatch: pytest.MonkeyPatch, failure: InnerJobError
 ) -> None:
     """So is one whose hospital refused: its policy may have been corrected."""
     inner = sim.nodes[sim.chain.proposers[1]].inner
@@ -229,7 +229,7 @@ def test_a_node_whose_endpoint_lags_is_asked_again(sim: Sim, monkeypatch: pytest
 def test_nobody_moves_the_round_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sim.chain, "advance", lambda: None)
 
-    with pytest.raises(RoundOverdue):
+    with pytest.raises(RoundOverdueError):
         sim.coordinate()
 
 
@@ -258,7 +258,7 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
 def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
     assert sim.coordinate() is Phase.FINAL
     assert "open" not in {entry.stage for entry in sim.journal.entries}
-    assert not any(isinstance(message, Opening) for message in sim.hub.handed_in)
+    assert not any(isinstance(message, Opening) for message in sim.hub.submitted)
 
 
 @pytest.mark.parametrize(("is_killed", "is_lost"), [(False, False), (True, False), (False, True)])
@@ -290,24 +290,24 @@ def test_a_seal_that_stays_shut_is_opened_by_the_coordinator(
 
 
 def test_known_connections_are_not_asked_who_they_are(sim: Sim) -> None:
-    sim.book.write(sim.connections)
+    sim.node_id_cache.write(sim.connections)
 
     assert sim.coordinate() is Phase.FINAL
     assert "identify" not in {request.stage for _, request in sim.mailbox.sent}
 
 
 def test_a_node_that_came_back_is_asked_who_it_is(sim: Sim) -> None:
-    sim.book.write(sim.connections)
+    sim.node_id_cache.write(sim.connections)
     sim.reconnect(1)
 
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.attestations.keys() == set(sim.nodes)
-    assert sim.book.node_of.keys() == sim.connections.keys()
+    assert sim.node_id_cache.nodes_by_connection.keys() == sim.connections.keys()
 
 
 def test_a_wrong_hint_costs_little(sim: Sim) -> None:
     one, other, *rest = sim.connections.values()
-    sim.book.write(dict(enumerate((other, one, *rest), start=1)))
+    sim.node_id_cache.write(dict(enumerate((other, one, *rest), start=1)))
 
     assert sim.coordinate() is Phase.FINAL
     # Both were taken for each other when they trained, and proved who they are afterwards.
@@ -355,7 +355,7 @@ def test_a_connection_that_nobody_registered_is_not_counted(registered: Sim) -> 
 
 def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
     one, other, *rest = registered.connections.values()
-    registered.book.write(dict(enumerate((other, one, *rest), start=1)))
+    registered.node_id_cache.write(dict(enumerate((other, one, *rest), start=1)))
 
     assert registered.coordinate() is Phase.FINAL
     assert registered.chain.attestations.keys() == set(registered.nodes)
@@ -439,7 +439,7 @@ def test_a_bad_proposal_is_not_relayed(sim: Sim, monkeypatch: pytest.MonkeyPatch
 
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {bad}
-    assert bad not in {message.node for message in sim.hub.handed_in if isinstance(message, Proposal)}
+    assert bad not in {message.node for message in sim.hub.submitted if isinstance(message, Proposal)}
 
 
 def test_a_commit_by_another_key_is_not_relayed(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -552,12 +552,12 @@ def test_an_answer_that_breaks_the_wire_fails_alone(sim: Sim, monkeypatch: pytes
     records = RecordDict({"message": ConfigRecord({"json": "[" * 10_000})})
     collect = type(sim.mailbox).collect
 
-    def collect_from_flower(mailbox: object) -> list[Arrival]:
+    def collect_from_flower(mailbox: object) -> list[Delivery]:
         return [
-            _arrival(arrival.letter, FlowerReply(records))  # type: ignore[arg-type]
-            if isinstance(arrival.reply, TrainReply) and arrival.reply.proposal.node == bad
-            else arrival
-            for arrival in collect(mailbox)  # type: ignore[arg-type]
+            _to_delivery(delivery.message_id, FlowerReply(records))  # type: ignore[arg-type]
+            if isinstance(delivery.reply, TrainReply) and delivery.reply.proposal.node == bad
+            else delivery
+            for delivery in collect(mailbox)  # type: ignore[arg-type]
         ]
 
     monkeypatch.setattr(type(sim.mailbox), "collect", collect_from_flower)
@@ -583,15 +583,15 @@ def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
     asked_unix_s: list[float] = []
     collect = type(sim.mailbox).collect
 
-    def failing_collect(mailbox: object) -> list[Arrival]:
-        arrivals = []
-        for arrival in collect(mailbox):  # type: ignore[arg-type]
-            if isinstance(arrival.reply, TrainReply) and arrival.reply.proposal.node == failing:
+    def failing_collect(mailbox: object) -> list[Delivery]:
+        deliveries = []
+        for delivery in collect(mailbox):  # type: ignore[arg-type]
+            if isinstance(delivery.reply, TrainReply) and delivery.reply.proposal.node == failing:
                 asked_unix_s.append(sim.clock.now_unix_s())
-                arrivals.append(Arrival(arrival.letter, None, "the process failed"))
+                deliveries.append(Delivery(delivery.message_id, None, "the process failed"))
             else:
-                arrivals.append(arrival)
-        return arrivals
+                deliveries.append(delivery)
+        return deliveries
 
     monkeypatch.setattr(type(sim.mailbox), "collect", failing_collect)
 
@@ -652,7 +652,7 @@ def test_a_missing_vote_aborts_a_round_only_where_it_would_change_the_weights(
     absent = sim.nodes[sim.chain.voters[-1]]
 
     def fail(*_: object) -> None:
-        raise InnerJobFailed("no hospital is connected")
+        raise InnerJobError("no hospital is connected")
 
     monkeypatch.setattr(absent.inner, "evaluate", fail)
     assert sim.coordinate() is phase

@@ -9,12 +9,12 @@ from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from tests.support.global_sim import INITIAL_ADAPTER, Sim, loss_nats
-from tier_global.errors import InnerJobLate
-from tier_global.rounds.scoring import PARENT, Vote, vote
+from tier_global.errors import InnerJobTimeoutError
+from tier_global.rounds.scoring import PARENT, Vote, score_proposals
 
 
 def _late(*_: object) -> None:
-    raise InnerJobLate("the inner job did not end before its deadline")
+    raise InnerJobTimeoutError("the inner job did not end before its deadline")
 
 
 @pytest.mark.parametrize("networks", [3, 5])
@@ -76,10 +76,10 @@ def poisoned(
     def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return vote(files, spec, parent, entries, voter, evaluate)
+        return score_proposals(files, spec, parent, entries, voter, evaluate)
 
     sim.nodes[hostile].inner.step = poison
-    monkeypatch.setattr("tier_global.node.node.vote", voting)
+    monkeypatch.setattr("tier_global.node.node.score_proposals", voting)
     monkeypatch.setattr(sim.nodes[hostile].inner, "evaluate", lambda *_: {PARENT: 0.0, "accepted": 8.0})
     for node in late:
         monkeypatch.setattr(sim.nodes[node].inner, "train", _late)

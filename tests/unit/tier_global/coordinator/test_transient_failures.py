@@ -21,14 +21,14 @@ from tests.support.global_sim import (
     SimStore,
     TickingClock,
 )
-from tier_global.coordinator.absences import PAUSE_S, Absences
-from tier_global.coordinator.aggregates import Aggregates
+from tier_global.coordinator.absences import REPORT_INTERVAL_S, AbsenceReporter
+from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.coordinator.journal import JournalFile
-from tier_global.errors import InnerJobFailed, NodeRefusal
-from tier_global.node.database import NodeRecord
+from tier_global.errors import InnerJobError, NodeRefusalError
+from tier_global.node.database import NodeDatabase
 from tier_global.rounds.checks import HOLD_S, NodeChecks
 from tier_global.rounds.exchange import Reply, Request, RevealRequest
-from tier_global.rounds.hub_client import AbsenceNote, HttpHub
+from tier_global.rounds.hub_client import HttpHub, NodeAbsence
 from tier_global.rounds.stages import Stage
 from tier_global.signer.signing import KeySigner
 
@@ -74,7 +74,7 @@ def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyP
 
     def lagging(self: KeySigner, message: Any) -> str:
         if self.node == late and sim.clock.now_unix_s() < began + 5:
-            raise NodeRefusal(code, "the node's signer refuses")
+            raise NodeRefusalError(code, "the node's signer refuses")
         return sign(self, message)
 
     monkeypatch.setattr(KeySigner, "sign", lagging)
@@ -133,7 +133,7 @@ def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch,
     def fail_once(job: Any) -> Any:
         if not offset_s[0]:
             offset_s[0] = jump_s
-            raise InnerJobFailed("exit code 1")
+            raise InnerJobError("exit code 1")
         return train(job)
 
     monkeypatch.setattr(inner, "train", fail_once)
@@ -218,14 +218,14 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
         )
     monkeypatch.setattr(sim.hub, "round", lambda _, number: rounds[number])
 
-    Aggregates(sim.hub, sim.folder / "coordinator", sim.clock).store(rounds[3])
+    AggregatePublisher(sim.hub, sim.folder / "coordinator", sim.clock).store(rounds[3])
     assert sim.chain.artifacts[digest] == data
 
 
 def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its operator reads why."""
     write, until_unix_s, noted = SimStore.download, sim.clock.now_unix_s() + 5, list[str]()
-    note = NodeRecord.note_failure
+    note = NodeDatabase.record_failure
 
     def full(*what: Any) -> None:
         if sim.clock.now_unix_s() < until_unix_s:
@@ -234,11 +234,11 @@ def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(SimStore, "download", full)
 
-    def listen(self: NodeRecord, *what: Any) -> None:
+    def listen(self: NodeDatabase, *what: Any) -> None:
         noted.append(what[-1])
         note(self, *what)
 
-    monkeypatch.setattr(NodeRecord, "note_failure", listen)
+    monkeypatch.setattr(NodeDatabase, "note_failure", listen)
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert all("No space left on device" in reason for reason in noted)
@@ -276,19 +276,19 @@ def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) 
     clock = _SetBack()
     sim.chain.phase = Phase.COMMITTING
     checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
-    with pytest.raises(NodeRefusal, match="still in phase"):
+    with pytest.raises(NodeRefusalError, match="still in phase"):
         checks.await_phase(RevealRequest(task=TASK, round=ROUND), Stage.REVEAL)
     assert clock.monotonic_s() < HOLD_S + 1
 
 
 def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:
-    clock, told = _SetBack(), list[AbsenceNote]()
+    clock, told = _SetBack(), list[NodeAbsence]()
     hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: told.extend(notes))
     view = SimpleNamespace(
         task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40
     )
-    absences = Absences(hub, clock)  # type: ignore[arg-type]
+    absences = AbsenceReporter(hub, clock)  # type: ignore[arg-type]
     for _ in range(2):
-        absences.tell(view, lambda _: False)  # type: ignore[arg-type]
-        clock.sleep(PAUSE_S)
+        absences.report(view, lambda _: False)  # type: ignore[arg-type]
+        clock.sleep(REPORT_INTERVAL_S)
     assert told

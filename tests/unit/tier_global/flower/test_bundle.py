@@ -11,7 +11,7 @@ import pytest
 from flwr.cli.build import build_fab_from_disk
 
 from contracts.digests import sha256_digest
-from tier_global.errors import BundleRefused
+from tier_global.errors import BundleRefusedError
 from tier_global.flower.bundle import APP_FOLDER, installed_bundle, require_allowed
 
 
@@ -41,7 +41,7 @@ def test_another_bundle_is_refused_and_both_digests_are_named(copy: Path) -> Non
     other = bundle(copy)
 
     require_allowed(other, [installed_bundle(), sha256_digest(other)])
-    with pytest.raises(BundleRefused) as refusal:
+    with pytest.raises(BundleRefusedError) as refusal:
         require_allowed(other, [installed_bundle()])
 
     assert refusal.value.digest == sha256_digest(other) == installed_bundle(copy)
@@ -51,7 +51,7 @@ def test_another_bundle_is_refused_and_both_digests_are_named(copy: Path) -> Non
 
 @pytest.mark.parametrize("bundle_bytes", [b"", b"PK\x03\x04 rubbish"])
 def test_what_is_no_bundle_is_refused_unread(bundle_bytes: bytes) -> None:
-    with pytest.raises(BundleRefused):
+    with pytest.raises(BundleRefusedError):
         require_allowed(bundle_bytes, [installed_bundle()])
 
 

@@ -7,7 +7,7 @@ import pytest
 from flwr.app import Array, ArrayRecord, ConfigRecord, MetricRecord, RecordDict
 
 from contracts.protocol.messages import Commit
-from tier_global.errors import MalformedExchange
+from tier_global.errors import MalformedMessageError
 from tier_global.flower import wire
 from tier_global.flower.wire import decode_reply, decode_request, encode
 from tier_global.rounds.exchange import (
@@ -51,7 +51,7 @@ def test_a_grant_is_not_printed() -> None:
 
 
 def test_a_request_is_no_reply() -> None:
-    with pytest.raises(MalformedExchange):
+    with pytest.raises(MalformedMessageError):
         decode_reply(encode(train_request()))
 
 
@@ -88,14 +88,14 @@ GOOD = IdentifyRequest(task=1, round=1, challenge=CHALLENGE).model_dump()
     ],
 )
 def test_a_hostile_message_is_refused(records: RecordDict) -> None:
-    with pytest.raises(MalformedExchange):
+    with pytest.raises(MalformedMessageError):
         decode_request(records)
 
 
 def test_a_text_is_not_longer_than_the_limit() -> None:
     text = json.dumps(GOOD)
     decode_request(message(text.ljust(wire.MAX_TEXT_BYTES)))
-    with pytest.raises(MalformedExchange, match=f"at most {wire.MAX_TEXT_BYTES} bytes"):
+    with pytest.raises(MalformedMessageError, match=f"at most {wire.MAX_TEXT_BYTES} bytes"):
         decode_request(message(text.ljust(wire.MAX_TEXT_BYTES + 1)))
 
 
@@ -106,7 +106,7 @@ def test_seconds_are_finite(seconds: str) -> None:
     reply = CommitReply(task=1, round=1, commit=commit, signature=signature, seconds={"evaluate": 1.5})
     header = reply.model_dump_json()
     assert decode_reply(message(header)) == reply
-    with pytest.raises(MalformedExchange, match="seconds"):
+    with pytest.raises(MalformedMessageError, match="seconds"):
         decode_reply(message(header.replace("1.5", seconds)))
 
 
@@ -114,11 +114,11 @@ def test_unknown_records_are_refused() -> None:
     for name, record in (("other", ConfigRecord()), ("adapter", ArrayRecord({"file": Array(np.zeros(3))}))):
         records = encode(train_request())
         records[name] = record
-        with pytest.raises(MalformedExchange):
+        with pytest.raises(MalformedMessageError):
             decode_request(records)
 
 
 def test_the_message_of_a_refusal_does_not_repeat_what_came() -> None:
-    with pytest.raises(MalformedExchange) as refusal:
+    with pytest.raises(MalformedMessageError) as refusal:
         decode_request(message(GOOD | {"challenge": "secret" * 50}))
     assert "secret" not in str(refusal.value)

@@ -15,15 +15,15 @@ from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, 
 from flwr.supercore.task_identity import TaskIdentity
 from flwr.superlink.federation import NoOpFederationManager
 
-from tier_global.flower_patches.link_state import Letters
-from tier_global.flower_patches.object_store import Pieces
+from tier_global.flower_patches.link_state import HardenedLinkState
+from tier_global.flower_patches.object_store import HardenedObjectStore
 
 
 class Sending:
     """The hub has announced a letter to a node, and has sent nothing of it yet."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.state = Letters(NoOpFederationManager(), Pieces())
+        self.state = HardenedLinkState(NoOpFederationManager(), HardenedObjectStore())
         self.run = self.state.create_run(
             "a/b", "1", "hash", {}, NOOP_FEDERATION_ID, None, NOOP_FLWR_AID, TaskType.SERVER_APP
         )
@@ -35,20 +35,20 @@ class Sending:
         self.state.activate_node(self.node, 30)
         letter = Message(RecordDict({"message": ConfigRecord({"header": "hello"})}), self.node, "query")
         letter.metadata.__dict__["_message_id"] = letter.object_id
-        self.pieces = {name: piece.deflate() for name, piece in get_all_nested_objects(letter).items()}
+        self.chunks = {name: chunk.deflate() for name, chunk in get_all_nested_objects(letter).items()}
         self.tree = get_object_tree(letter)
         self.session = self.state.start_session(self.run)
         stored, self.missing = self.state.store_message_and_object_tree(letter, self.tree, self.session)
         assert stored
 
-    def answer(self, tree: ObjectTree, question: str) -> bool:
+    def answer(self, tree: ObjectTree, request_id: str) -> bool:
         """Whether the node's announcement is kept."""
         metadata = Metadata(
             run_id=self.run,
             message_id=tree.object_id,
             src_node_id=self.node,
             dst_node_id=SUPERLINK_NODE_ID,
-            reply_to_message_id=question,
+            reply_to_message_id=request_id,
             created_at=time.time(),
             ttl=60,
             message_type="query",
@@ -61,7 +61,7 @@ class Sending:
     def arrives(self) -> bool:
         """Whether what the hub sends is kept, piece by piece."""
         return all(
-            self.state.store_object(self.run, self.session, name, self.pieces[name]) for name in self.missing
+            self.state.store_object(self.run, self.session, name, self.chunks[name]) for name in self.missing
         )
 
 
@@ -77,7 +77,7 @@ def test_a_letter_is_no_answer_to_itself(sending: Sending) -> None:
 
 def test_a_piece_that_names_no_session_is_not_taken_for_the_hubs(sending: Sending) -> None:
     first = sending.missing[0]
-    assert not sending.state.store_object(sending.run, "", first, sending.pieces[first])
+    assert not sending.state.store_object(sending.run, "", first, sending.chunks[first])
     assert sending.arrives()
 
 

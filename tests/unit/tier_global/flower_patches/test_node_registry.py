@@ -7,21 +7,21 @@ import pytest
 from flwr.common.constant import NOOP_ACCOUNT_NAME, NOOP_FLWR_AID
 from flwr.superlink.federation import NoOpFederationManager
 
-from tier_global.flower_patches.node_registry import RegisteredNodes
-from tier_global.flower_patches.object_store import Pieces
+from tier_global.flower_patches.node_registry import PersistentNodeState
+from tier_global.flower_patches.object_store import HardenedObjectStore
 
 KEY = b"-----BEGIN PUBLIC KEY-----\n" + b"a" * 160 + b"\n-----END PUBLIC KEY-----\n"
 
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setattr(RegisteredNodes, "folder", tmp_path / "nodes", raising=False)
+    monkeypatch.setattr(PersistentNodeState, "folder", tmp_path / "nodes", raising=False)
     return tmp_path / "nodes"
 
 
-def started() -> RegisteredNodes:
+def started() -> PersistentNodeState:
     """The state of a SuperLink that starts."""
-    return RegisteredNodes(NoOpFederationManager(), Pieces())
+    return PersistentNodeState(NoOpFederationManager(), HardenedObjectStore())
 
 
 def test_a_registered_node_is_known_after_a_restart_by_its_name() -> None:

@@ -15,9 +15,9 @@ from flwr.proto.message_pb2 import Metadata, ObjectTree
 from flwr.proto.node_pb2 import Node
 from flwr.supercore.inflatable.inflatable_object import get_all_nested_objects, get_object_id, get_object_tree
 
-from tier_global.errors import MalformedExchange
+from tier_global.errors import MalformedMessageError
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
-from tier_global.flower_patches.reply_fetcher import FlowerAnswers
+from tier_global.flower_patches.reply_fetcher import ReplyFetcher
 
 
 @dataclass
@@ -25,7 +25,7 @@ class Store:
     """Flower's store as the coordinator asks it; ``RuntimeHttpClient`` is the real one."""
 
     announced: list[tuple[str, str, ObjectTree]] = field(default_factory=list)
-    pieces: dict[str, bytes] = field(default_factory=dict)
+    chunks: dict[str, bytes] = field(default_factory=dict)
     lost: set[str] = field(default_factory=set)
     given_bytes: int = 0
 
@@ -34,14 +34,14 @@ class Store:
         self.announced = [each for each in self.announced if each not in found]
         return SimpleNamespace(
             messages_list=[
-                ProtoMessage(metadata=Metadata(message_id=message, reply_to_message_id=question))
-                for question, message, _ in found
+                ProtoMessage(metadata=Metadata(message_id=message, reply_to_message_id=request_id))
+                for request_id, message, _ in found
             ],
             message_object_trees=[tree for *_, tree in found],
         )
 
     def PullObject(self, request: Any) -> Any:  # noqa: N802
-        content = self.pieces.get(request.object_id, b"")
+        content = self.chunks.get(request.object_id, b"")
         self.given_bytes += len(content)
         return SimpleNamespace(
             object_found=request.object_id not in self.lost,
@@ -50,13 +50,13 @@ class Store:
         )
 
     def ConfirmMessageReceived(self, request: Any) -> None:  # noqa: N802
-        self.pieces.pop(request.message_object_id, None)
+        self.chunks.pop(request.message_object_id, None)
 
-    def announce(self, question: str, content: RecordDict) -> Mapping[str, bytes]:
+    def announce(self, request_id: str, content: RecordDict) -> Mapping[str, bytes]:
         """A node says that it answers; its pieces, none of which is in the store yet."""
-        metadata = FlowerMetadata(7, "", 2, 1, question, "", created_at=0.0, ttl=60.0, message_type="query")
+        metadata = FlowerMetadata(7, "", 2, 1, request_id, "", created_at=0.0, ttl=60.0, message_type="query")
         message = make_message(metadata=metadata, content=content)
-        self.announced.append((question, message.object_id, get_object_tree(message)))
+        self.announced.append((request_id, message.object_id, get_object_tree(message)))
         return {name: part.deflate() for name, part in get_all_nested_objects(message).items()}
 
 
@@ -66,59 +66,59 @@ def store() -> Store:
 
 
 @pytest.fixture
-def answers(store: Store) -> FlowerAnswers:
-    return FlowerAnswers(store, Node(node_id=1), 7)  # type: ignore[arg-type]
+def replies(store: Store) -> ReplyFetcher:
+    return ReplyFetcher(store, Node(node_id=1), 7)  # type: ignore[arg-type]
 
 
 def words(text: str) -> RecordDict:
     return RecordDict({"message": ConfigRecord({"header": text})})
 
 
-def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, answers: FlowerAnswers) -> None:
+def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, replies: ReplyFetcher) -> None:
     half = store.announce("slow", words("half"))
-    store.pieces |= store.announce("honest", words("whole"))
+    store.chunks |= store.announce("honest", words("whole"))
     open_letters = {"slow", "honest"}
 
-    done = answers.collect(open_letters)
+    done = replies.collect(open_letters)
     assert done.keys() == {"honest"}
     assert isinstance(done["honest"], Message)
     assert done["honest"].content["message"]["header"] == "whole"  # type: ignore[index]
 
     open_letters.remove("honest")
-    assert answers.collect(open_letters) == {}
-    store.pieces |= half
-    assert answers.collect(open_letters).keys() == {"slow"}
+    assert replies.collect(open_letters) == {}
+    store.chunks |= half
+    assert replies.collect(open_letters).keys() == {"slow"}
 
 
-def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: Store, answers: FlowerAnswers) -> None:
+def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: Store, replies: ReplyFetcher) -> None:
     store.lost |= store.announce("letter", words("half")).keys()
-    failure = answers.collect(["letter"])["letter"]
+    failure = replies.collect(["letter"])["letter"]
     assert "not sent the whole" in str(failure)
 
 
-def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, answers: FlowerAnswers) -> None:
+def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, replies: ReplyFetcher) -> None:
     many = RecordDict({str(number): ConfigRecord({"x": bytes([number]) * 30_000}) for number in range(50)})
-    store.pieces |= store.announce("letter", many)
-    failure = answers.collect(["letter"])["letter"]
+    store.chunks |= store.announce("letter", many)
+    failure = replies.collect(["letter"])["letter"]
     assert f"more than {MAX_MESSAGE_BYTES} bytes" in str(failure)
     assert store.given_bytes < MAX_MESSAGE_BYTES + 30_100
 
 
-def test_an_array_is_not_put_together(store: Store, answers: FlowerAnswers) -> None:
+def test_an_array_is_not_put_together(store: Store, replies: ReplyFetcher) -> None:
     """It could name one piece ten thousand times."""
     record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
-    store.pieces |= store.announce("letter", RecordDict({"adapter": record}))
-    assert "holds an array" in str(answers.collect(["letter"])["letter"])
+    store.chunks |= store.announce("letter", RecordDict({"adapter": record}))
+    assert "holds an array" in str(replies.collect(["letter"])["letter"])
 
 
-def test_what_flower_cannot_read_is_a_failed_answer(store: Store, answers: FlowerAnswers) -> None:
+def test_what_flower_cannot_read_is_a_failed_answer(store: Store, replies: ReplyFetcher) -> None:
     for number, nonsense in enumerate(
         [b"", b"no head", b"Message  5\x00\xff\xff\xff\xff\xff", b"Nothing  0\x00"]
     ):
         name = get_object_id(nonsense)
-        store.pieces[name] = nonsense or b" "
+        store.chunks[name] = nonsense or b" "
         store.announced.append((str(number), name, ObjectTree(object_id=name)))
-    done = answers.collect("0123")
+    done = replies.collect("0123")
     assert done.keys() == set("0123")
-    assert all(isinstance(failure, MalformedExchange) for failure in done.values())
+    assert all(isinstance(failure, MalformedMessageError) for failure in done.values())
     assert all("cannot read" in str(failure) for failure in done.values())

@@ -19,20 +19,22 @@ from flwr.supercore.object_store import ObjectStore, object_store_factory
 from flwr.superlink import extensions
 
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
-from tier_global.flower_patches.object_store import Pieces
+from tier_global.flower_patches.object_store import HardenedObjectStore
 from tier_global.superlink import daemon as superlink_daemon
-from tier_global.superlink.daemon import MAX_LOGGED_ALIKE, LogRateLimitFilter, fault_of, main
+from tier_global.superlink.daemon import MAX_LOGS_PER_MINUTE, LogRateLimitFilter, main, validate_announcement
 
 NODE, RUN = 5, 7
 ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
 
 
 @pytest.fixture
-def store() -> Pieces:
-    return Pieces()
+def store() -> HardenedObjectStore:
+    return HardenedObjectStore()
 
 
-def fault(store: Pieces, tree: ObjectTree, seconds: float = 1.0, **metadata: object) -> str | None:
+def fault(
+    store: HardenedObjectStore, tree: ObjectTree, seconds: float = 1.0, **metadata: object
+) -> str | None:
     """What is wrong with the announcement of an answer that has these pieces."""
     fields = {"message_id": tree.object_id, "src_node_id": NODE, "reply_to_message_id": "question"} | metadata
     message = Message(metadata=Metadata(**fields))  # type: ignore[arg-type]
@@ -42,11 +44,11 @@ def fault(store: Pieces, tree: ObjectTree, seconds: float = 1.0, **metadata: obj
         message_object_trees=[tree],
         clientapp_runtime_list=[seconds],
     )
-    return fault_of(request.SerializeToString(), store)
+    return validate_announcement(request.SerializeToString(), store)
 
 
 @pytest.mark.parametrize("seconds", [math.inf, math.nan, 1e308])
-def test_an_answer_took_a_time_that_can_be_shown(store: Pieces, seconds: float) -> None:
+def test_an_answer_took_a_time_that_can_be_shown(store: HardenedObjectStore, seconds: float) -> None:
     assert "so long" in str(fault(store, tree(ROOT), seconds=seconds))
     assert fault(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
 
@@ -55,39 +57,41 @@ def tree(name: str, *below: ObjectTree) -> ObjectTree:
     return ObjectTree(object_id=name, children=below)
 
 
-def test_an_answer_is_announced_again_as_it_was(store: Pieces) -> None:
+def test_an_answer_is_announced_again_as_it_was(store: HardenedObjectStore) -> None:
     answer = tree(ROOT, tree(LEFT, tree(LEAF)), tree(RIGHT))
     for _ in range(2):
         announce(store, answer)
     assert names(store.get_object_tree(ROOT)) == names(answer)
 
 
-def test_a_node_speaks_for_itself_and_when_it_was_asked(store: Pieces) -> None:
+def test_a_node_speaks_for_itself_and_when_it_was_asked(store: HardenedObjectStore) -> None:
     assert "in its own name" in str(fault(store, tree(ROOT), reply_to_message_id=""))
     assert "in its own name" in str(fault(store, tree(ROOT), src_node_id=1))
-    assert fault_of(b"\xff", store) == "not a request of Flower's"
-    assert fault_of(b"", store) == "an answer is one message"
+    assert validate_announcement(b"\xff", store) == "not a request of Flower's"
+    assert validate_announcement(b"", store) == "an answer is one message"
 
 
-def announce(store: Pieces, answer: ObjectTree) -> None:
+def announce(store: HardenedObjectStore, answer: ObjectTree) -> None:
     """A node's answer that nothing is wrong with."""
     assert fault(store, answer) is None
-    with store.announced_by_a_node():
+    with store.node_announcement():
         store.preregister(RUN, answer)
 
 
 def names(announced: ObjectTree) -> list[str]:
-    return sorted(piece.object_id for piece in iterate_object_tree(announced))
+    return sorted(chunk.object_id for chunk in iterate_object_tree(announced))
 
 
-def test_pieces_of_answers_do_not_double(store: Pieces) -> None:
+def test_pieces_of_answers_do_not_double(store: HardenedObjectStore) -> None:
     levels = [digit * 64 for digit in "0123456789"]
     for above, below in pairwise(reversed(levels)):
         announce(store, tree(above, tree(below), tree(ROOT, tree(below))))
     assert names(store.get_object_tree(levels[-1])) == sorted([ROOT, *levels[-2:]])
 
 
-def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(store: Pieces) -> None:
+def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(
+    store: HardenedObjectStore,
+) -> None:
     """A refusal can be known before it is sent, and so can a part of an adapter that is all zeros."""
     lies = tree(ROOT, tree(LEFT, tree(LEAF))), tree(RIGHT, tree("1" * 64))
     honest = tree("e" * 64, tree("f" * 64, tree(LEFT), tree(RIGHT)))
@@ -104,7 +108,7 @@ def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(stor
     assert len(store) == 0
 
 
-def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: Pieces) -> None:
+def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: HardenedObjectStore) -> None:
     """Each piece of the hub's letters can be known before it is sent: the round's questions, the parent."""
     junk = tree(ROOT, tree(LEFT, tree(LEAF)))
     announce(store, junk)
@@ -125,40 +129,40 @@ def deflated(body: bytes) -> tuple[str, bytes]:
     return get_object_id(content), content
 
 
-def test_an_answer_is_bounded_whatever_the_hub_sent(store: Pieces) -> None:
+def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) -> None:
     half = MAX_MESSAGE_BYTES // 2 - 100
     letter, of_letter = deflated(bytes(10 * half))
     store.preregister(RUN, tree(letter))
     store.put(letter, of_letter)
 
-    pieces = dict(deflated(bytes([digit]) * half) for digit in range(1, 5))
-    first, *others, last = pieces
+    chunks = dict(deflated(bytes([digit]) * half) for digit in range(1, 5))
+    first, *others, last = chunks
     answer = tree(first, *map(tree, others), tree(last))
     for _ in range(2):
         # The second time gives no new room.
-        with store.announced_by_a_node():
+        with store.node_announcement():
             store.preregister(RUN, answer)
         for name in (first, *others)[:2]:
-            store.put(name, pieces[name])
+            store.put(name, chunks[name])
     with pytest.raises(ValueError, match="an answer has at most"):
-        store.put(last, pieces[last])
+        store.put(last, chunks[last])
 
 
-def test_only_a_whole_letter_of_the_hub_can_be_received(store: Pieces) -> None:
+def test_only_a_whole_letter_of_the_hub_can_be_received(store: HardenedObjectStore) -> None:
     """Flower removes what somebody has received; the hub would send the rest of its letter in vain."""
     below, of_below = deflated(b"below")
     letter, of_letter = deflated(b"letter")
     store.preregister(RUN, tree(letter, tree(below)))
     store.put(letter, of_letter)
-    assert not store.is_sent(letter)
+    assert not store.is_complete_hub_message(letter)
     store.put(below, of_below)
-    assert store.is_sent(letter)
+    assert store.is_complete_hub_message(letter)
     answer, of_answer = deflated(b"answer")
-    with store.announced_by_a_node():
+    with store.node_announcement():
         store.preregister(RUN, tree(answer))
     store.put(answer, of_answer)
-    assert not store.is_sent(answer), "removed and announced again, it had new room"
-    assert store.is_sent(ROOT), "the first word about it got through, and its answer was lost"
+    assert not store.is_complete_hub_message(answer), "removed and announced again, it had new room"
+    assert store.is_complete_hub_message(ROOT), "the first word about it got through, and its answer was lost"
 
 
 def test_the_log_repeats_little_of_what_others_send() -> None:
@@ -173,8 +177,8 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
     assert words.filter(long)
     assert len(long.getMessage()) < 1_100
     assert long.getMessage().isprintable()
-    written = [words.filter(entry(line)) for _ in range(MAX_LOGGED_ALIKE + 9)]
-    assert sum(written) == MAX_LOGGED_ALIKE
+    written = [words.filter(entry(line)) for _ in range(MAX_LOGS_PER_MINUTE + 9)]
+    assert sum(written) == MAX_LOGS_PER_MINUTE
     assert words.filter(entry("a run began", place=2))
 
 
@@ -204,4 +208,4 @@ def test_its_store_believes_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
         lambda: made.append(object_store_factory.ObjectStoreFactory().store()),
     )
     main()
-    assert isinstance(made[0], Pieces)
+    assert isinstance(made[0], HardenedObjectStore)

@@ -11,7 +11,7 @@ from tier_global.node.database import (
     MAX_FAILURES,
     MAX_REASON_CHARACTERS,
     MAX_REFUSED_BUNDLES,
-    NodeRecord,
+    NodeDatabase,
     StoredVote,
 )
 from tier_global.rounds.stages import Stage
@@ -40,34 +40,34 @@ def make_vote(node: SimNode, salt: int, context: str = CONTEXT, loss_nats: float
 
 def test_the_first_answer_stays(node: SimNode, tmp_path: Path) -> None:
     first, second = make_vote(node, 1), make_vote(node, 2)
-    with NodeRecord(tmp_path / "record.sqlite") as record:
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
         assert record.find(StoredVote, 1, 1, CONTEXT) is None
-        assert record.keep(first, 1, 1, CONTEXT) == first
-        assert record.keep(second, 1, 1, CONTEXT) == first
+        assert record.store(first, 1, 1, CONTEXT) == first
+        assert record.store(second, 1, 1, CONTEXT) == first
 
-    with NodeRecord(tmp_path / "record.sqlite") as record:
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
         assert record.find(StoredVote, 1, 1, CONTEXT) == first
 
 
 def test_two_processes_agree_on_the_first(node: SimNode, tmp_path: Path) -> None:
-    with NodeRecord(tmp_path / "record.sqlite") as one, NodeRecord(tmp_path / "record.sqlite") as other:
-        first = one.keep(make_vote(node, 1), 1, 1, CONTEXT)
-        assert other.keep(make_vote(node, 2), 1, 1, CONTEXT) == first
+    with NodeDatabase(tmp_path / "node.sqlite") as one, NodeDatabase(tmp_path / "node.sqlite") as other:
+        first = one.store(make_vote(node, 1), 1, 1, CONTEXT)
+        assert other.store(make_vote(node, 2), 1, 1, CONTEXT) == first
 
 
 def test_another_round_and_another_context_are_other_questions(node: SimNode, tmp_path: Path) -> None:
-    with NodeRecord(tmp_path / "record.sqlite") as record:
-        record.keep(make_vote(node, 1), 1, 1, CONTEXT)
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
+        record.store(make_vote(node, 1), 1, 1, CONTEXT)
         assert record.find(StoredVote, 1, 2, CONTEXT) is None
         assert record.find(StoredVote, 2, 1, CONTEXT) is None
         again = make_vote(node, 2, OTHER_CONTEXT)
-        assert record.keep(again, 1, 1, OTHER_CONTEXT) == again
+        assert record.store(again, 1, 1, OTHER_CONTEXT) == again
 
 
 def test_losses_are_kept_by_adapter_and_nan_survives(node: SimNode, tmp_path: Path) -> None:
-    with NodeRecord(tmp_path / "record.sqlite") as record:
-        record.keep(make_vote(node, 1, CONTEXT, 0.25), 1, 1, CONTEXT)
-        record.keep(make_vote(node, 2, OTHER_CONTEXT, float("nan")), 1, 1, OTHER_CONTEXT)
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
+        record.store(make_vote(node, 1, CONTEXT, 0.25), 1, 1, CONTEXT)
+        record.store(make_vote(node, 2, OTHER_CONTEXT, float("nan")), 1, 1, OTHER_CONTEXT)
         losses_nats = record.losses_nats(1, 1)
 
     assert losses_nats[f"0x{1:064x}"] == 0.25
@@ -75,16 +75,16 @@ def test_losses_are_kept_by_adapter_and_nan_survives(node: SimNode, tmp_path: Pa
 
 
 def test_others_cannot_read_the_salts(tmp_path: Path) -> None:
-    with NodeRecord(tmp_path / "state" / "record.sqlite"):
-        mode = (tmp_path / "state" / "record.sqlite").stat().st_mode
+    with NodeDatabase(tmp_path / "state" / "node.sqlite"):
+        mode = (tmp_path / "state" / "node.sqlite").stat().st_mode
     assert stat.S_IMODE(mode) == 0o600
 
 
 def test_only_the_newest_failures_are_kept(tmp_path: Path) -> None:
-    with NodeRecord(tmp_path / "record.sqlite") as record:
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
         for round_number in range(1, MAX_FAILURES + 3):
-            record.note_failure(1, round_number, Stage.TRAIN, "inner_failed", "x" * 10_000)
-        record.note_failure(1, MAX_FAILURES + 2, Stage.TRAIN, "too_late", "the time was up")
+            record.record_failure(1, round_number, Stage.TRAIN, "inner_failed", "x" * 10_000)
+        record.record_failure(1, MAX_FAILURES + 2, Stage.TRAIN, "too_late", "the time was up")
         failures = record.failures()
     assert len(failures) == MAX_FAILURES
     assert (failures[0].round, len(failures[0].reason)) == (3, MAX_REASON_CHARACTERS)
@@ -93,12 +93,12 @@ def test_only_the_newest_failures_are_kept(tmp_path: Path) -> None:
 
 def test_refused_bundles_are_counted_and_only_the_newest_are_kept(tmp_path: Path) -> None:
     digests = [f"0x{number:064x}" for number in range(MAX_REFUSED_BUNDLES + 5)]
-    with NodeRecord(tmp_path / "record.sqlite") as record:
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
         for digest in digests:
-            record.note_refused_bundle(digest)
-        record.note_refused_bundle(digests[-1])
+            record.record_refused_bundle(digest)
+        record.record_refused_bundle(digests[-1])
 
-    with NodeRecord(tmp_path / "record.sqlite") as record:
+    with NodeDatabase(tmp_path / "node.sqlite") as record:
         refused = {digest: messages for digest, messages, _ in record.refused_bundles()}
     assert len(refused) == MAX_REFUSED_BUNDLES
     assert refused[digests[-1]] == 2

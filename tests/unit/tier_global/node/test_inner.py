@@ -14,7 +14,7 @@ from collegium.system.clock import SystemClock
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.global_sim import INITIAL_ADAPTER, POLICY_DIGEST, SPEC_BYTES, make_adapter
-from tier_global.errors import InnerJobFailed, InnerJobLate, InnerJobRefused, SetupError
+from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.inner import InnerJob, InnerProcess
 
 FAR_S = 60.0
@@ -87,12 +87,14 @@ def test_evaluate_gives_losses_by_name(tmp_path: Path, job: InnerJob) -> None:
     "report", ["", "{", "[]", "{}", '{"losses_nats": {"parent": 1}}', '{"losses_nats": 3}']
 )
 def test_a_report_without_the_losses_is_a_failure(tmp_path: Path, job: InnerJob, report: str) -> None:
-    with pytest.raises(InnerJobFailed):
+    with pytest.raises(InnerJobError):
         inner(tmp_path, WRITES.format(report=report)).evaluate(job, {"all": job.parent})
 
 
-@pytest.mark.parametrize(("code", "error"), [(1, InnerJobFailed), (2, InnerJobFailed), (4, InnerJobLate)])
-def test_exit_codes(tmp_path: Path, job: InnerJob, code: int, error: type[InnerJobFailed]) -> None:
+@pytest.mark.parametrize(
+    ("code", "error"), [(1, InnerJobError), (2, InnerJobError), (4, InnerJobTimeoutError)]
+)
+def test_exit_codes(tmp_path: Path, job: InnerJob, code: int, error: type[InnerJobError]) -> None:
     with pytest.raises(error):
         inner(tmp_path, f"raise SystemExit({code})").train(job)
 
@@ -114,7 +116,7 @@ def test_a_refusal_says_the_rule_and_nothing_else(
     job.out.mkdir()
     if failure is not None:
         (job.out / "failure.json").write_text(failure)
-    with pytest.raises(InnerJobRefused) as caught:
+    with pytest.raises(InnerJobRefusedError) as caught:
         inner(tmp_path, "raise SystemExit(3)").train(job)
     assert str(caught.value) == f"policy rule {rule}"
 
@@ -140,7 +142,7 @@ def test_what_the_job_says_stays_in_the_network(tmp_path: Path, job: InnerJob) -
     script = "import sys; sys.stderr.write('hospital-1: 17 records\\n'); raise SystemExit(1)"
     job.out.mkdir()
     (job.out / "failure.json").write_text(said)
-    with pytest.raises(InnerJobFailed) as failure:
+    with pytest.raises(InnerJobError) as failure:
         inner(tmp_path, script).train(job)
 
     assert "hospital" not in str(failure.value)
@@ -149,13 +151,13 @@ def test_what_the_job_says_stays_in_the_network(tmp_path: Path, job: InnerJob) -
 
 
 def test_success_without_files_is_a_failure(tmp_path: Path, job: InnerJob) -> None:
-    with pytest.raises(InnerJobFailed, match="no adapter"):
+    with pytest.raises(InnerJobError, match="no adapter"):
         inner(tmp_path, "").train(job)
 
 
 def test_a_command_that_is_not_there(tmp_path: Path, job: InnerJob) -> None:
     missing = InnerProcess(["/nonexistent"], tmp_path / "n.json", tmp_path / "inner.log", SystemClock())
-    with pytest.raises(InnerJobFailed, match="cannot be started"):
+    with pytest.raises(InnerJobError, match="cannot be started"):
         missing.train(job)
 
 
@@ -164,7 +166,7 @@ def test_at_the_deadline_the_whole_group_is_killed(
 ) -> None:
     monkeypatch.setattr("tier_global.node.inner._TERM_PATIENCE_S", 0.5)
 
-    with pytest.raises(InnerJobLate):
+    with pytest.raises(InnerJobTimeoutError):
         inner(tmp_path, SPAWNS_AND_HANGS).train(replace(job, deadline_unix_s=soon(3.0)))
 
     child = int((tmp_path / "child.pid").read_text())

@@ -25,10 +25,10 @@ from tests.support.global_sim import (
     SimNode,
     make_adapter,
 )
-from tier_global.errors import ChainUnavailable, InnerJobLate, InnerJobRefused
+from tier_global.errors import ChainUnavailableError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.keys import SigningKey
-from tier_global.node.database import NodeRecord
-from tier_global.node.inner import InnerJob, Trained
+from tier_global.node.database import NodeDatabase
+from tier_global.node.inner import InnerJob, TrainingResult
 from tier_global.rounds.exchange import (
     AttestReply,
     AttestRequest,
@@ -125,8 +125,8 @@ def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytes
 def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     said = "site hospital-1: policy rule hours: the policy permits no work at this time"
 
-    def refuse(job: InnerJob) -> Trained:
-        raise InnerJobRefused("hours", said)
+    def refuse(job: InnerJob) -> TrainingResult:
+        raise InnerJobRefusedError("hours", said)
 
     with monkeypatch.context() as patch:
         patch.setattr(first(sim).inner, "train", refuse)
@@ -134,7 +134,7 @@ def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch:
 
     assert isinstance(reply, RefusalReply)
     assert (reply.code, reply.reason) == ("policy_refused", "policy rule hours")
-    with NodeRecord(first(sim).folder / "record.sqlite") as record:
+    with NodeDatabase(first(sim).folder / "node.sqlite") as record:
         (failure,) = record.failures()
         assert (failure.stage, failure.code, failure.reason) == ("train", "policy_refused", said)
         # It permits it now, and nothing is left to say.
@@ -144,7 +144,7 @@ def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch:
 
 def test_what_is_wrong_with_a_question_is_no_failure_of_the_node(sim: Sim) -> None:
     assert refused(ask(sim, RevealRequest(task=1, round=1))) == "too_early"
-    with NodeRecord(first(sim).folder / "record.sqlite") as record:
+    with NodeDatabase(first(sim).folder / "node.sqlite") as record:
         assert record.failures() == []
 
 
@@ -288,9 +288,9 @@ def test_a_request_two_phases_early_is_not_held(sim: Sim) -> None:
 def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[float] = []
 
-    def late(job: InnerJob) -> Trained:
+    def late(job: InnerJob) -> TrainingResult:
         seen.append(job.deadline_unix_s)
-        raise InnerJobLate("the inner train job did not end before its deadline")
+        raise InnerJobTimeoutError("the inner train job did not end before its deadline")
 
     monkeypatch.setattr(first(sim).inner, "train", late)
 
@@ -301,14 +301,16 @@ def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyP
 def test_an_adapter_of_the_own_network_is_checked_before_it_is_signed(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(first(sim).inner, "train", lambda *_: Trained(adapter=b"rubbish", report=b"{}"))
+    monkeypatch.setattr(
+        first(sim).inner, "train", lambda *_: TrainingResult(adapter=b"rubbish", report=b"{}")
+    )
 
     assert refused(ask(sim, train_request())) == "inner_failed"
 
 
 def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def down(task: int, round_number: int) -> RoundView:
-        raise ChainUnavailable("eth_call failed: http://node.internal:8545 refused")
+        raise ChainUnavailableError("eth_call failed: http://node.internal:8545 refused")
 
     monkeypatch.setattr(sim.chain, "round", down)
 

@@ -10,8 +10,8 @@ from contracts.adapter.manifest import adapter_digest
 from contracts.errors import TensorMissing
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
-from tier_global.coordinator.node_id_cache import ConnectionBookFile
-from tier_global.errors import NodeRefusal, SetupError
+from tier_global.coordinator.node_id_cache import FileNodeIdCache
+from tier_global.errors import NodeRefusalError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.stages import Stage
@@ -52,14 +52,14 @@ def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path
 def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
     """An adapter that was never proposed shows more of the records than the network has agreed to."""
     files = folder_of(tmp_path).files
-    file = files.path(files.keep(b"an adapter"))
+    file = files.path(files.write_bytes(b"an adapter"))
     assert file.stat().st_mode & 0o077 == file.parent.stat().st_mode & 0o077 == 0
 
 
 def test_only_earlier_rounds_of_the_task_are_forgotten(tmp_path: Path) -> None:
     folders = {key: folder_of(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))}
 
-    folder_of(tmp_path, 1, 2).take_over([PARENT])
+    folder_of(tmp_path, 1, 2).prune_earlier_rounds([PARENT])
 
     assert {key for key, path in folders.items() if path.exists()} == {(1, 2), (1, 10), (11, 1), (2, 1)}
 
@@ -77,26 +77,26 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
 def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
     folder, tensors = folder_of(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
     with pytest.raises(TensorMissing):
-        folder.files.write(MANIFEST, [("layer.b", tensors["layer.b"])])
+        folder.files.write_adapter(MANIFEST, [("layer.b", tensors["layer.b"])])
     assert [path for path in folder.path.rglob("*") if path.is_file()] == []
-    assert folder.files.write(MANIFEST, reversed(tensors.items())) == PARENT
+    assert folder.files.write_adapter(MANIFEST, reversed(tensors.items())) == PARENT
 
 
 def test_one_worker_at_a_time(tmp_path: Path) -> None:
     clock = SimClock()
     deadline_unix_s = clock.now_unix_s() + 5
     one, other = folder_of(tmp_path), folder_of(tmp_path)
-    with one.sole_worker(Stage.TRAIN, deadline_unix_s, clock):
+    with one.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
         with (
-            pytest.raises(NodeRefusal, match="still running"),
-            other.sole_worker(Stage.TRAIN, deadline_unix_s, clock),
+            pytest.raises(NodeRefusalError, match="still running"),
+            other.stage_lock(Stage.TRAIN, deadline_unix_s, clock),
         ):
             raise AssertionError("two workers at once")
         assert clock.now_unix_s() >= deadline_unix_s
         # Other stages and other rounds are not held up.
-        with other.sole_worker(Stage.COMMIT, deadline_unix_s, clock):
+        with other.stage_lock(Stage.COMMIT, deadline_unix_s, clock):
             pass
-    with other.sole_worker(Stage.TRAIN, deadline_unix_s, clock):
+    with other.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
         pass
 
 
@@ -141,21 +141,21 @@ def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
 
 
 def test_the_book_is_read_as_it_was_written(tmp_path: Path) -> None:
-    book = ConnectionBookFile(tmp_path / "connections.json")
+    book = FileNodeIdCache(tmp_path / "connections.json")
     assert book.read() == {}
     book.write({1 << 63: CONFIG["address"]})
 
-    assert ConnectionBookFile(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
+    assert FileNodeIdCache(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"x": "0x"}', "null"])
 def test_a_broken_book_is_no_book(tmp_path: Path, text: str) -> None:
     (tmp_path / "connections.json").write_text(text)
-    assert ConnectionBookFile(tmp_path / "connections.json").read() == {}
+    assert FileNodeIdCache(tmp_path / "connections.json").read() == {}
 
 
 def test_a_book_that_cannot_be_written_does_no_harm(tmp_path: Path) -> None:
-    ConnectionBookFile(tmp_path / "missing" / "connections.json").write({1: "0x"})
+    FileNodeIdCache(tmp_path / "missing" / "connections.json").write({1: "0x"})
 
 
 # Pauses

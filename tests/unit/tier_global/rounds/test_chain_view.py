@@ -12,7 +12,7 @@ from eth_utils.crypto import keccak
 from collegium.chain.errors import ChainError, ContractRevertError
 from contracts.protocol.abi import load
 from contracts.protocol.deployment import Deployment
-from tier_global.errors import ChainUnavailable, NodeRefusal
+from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 ADDRESS = "0x5FbDB2315678afecb367f032d93F642f64180aa3"
@@ -35,8 +35,10 @@ def log(block: int, index: int, data: str) -> dict[str, str]:
     return {"address": ADDRESS, "blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
 
 
-def view_of(answer: Callable[[dict[str, Any]], httpx.Response], patience_s: float = 0.0) -> JsonRpcChainView:
-    view = JsonRpcChainView("http://chain", DEPLOYMENT, patience_s)
+def view_of(
+    answer: Callable[[dict[str, Any]], httpx.Response], retry_timeout_s: float = 0.0
+) -> JsonRpcChainView:
+    view = JsonRpcChainView("http://chain", DEPLOYMENT, retry_timeout_s)
 
     def handle(request: httpx.Request) -> httpx.Response:
         asked = json.loads(request.content)
@@ -107,14 +109,14 @@ def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
 
     view = view_of(answer)
     if approved_in is None:
-        with pytest.raises(NodeRefusal):
+        with pytest.raises(NodeRefusalError):
             view.approved_policy_digest(3, ADDRESS)
     else:
         assert view.approved_policy_digest(3, ADDRESS) == NEW
 
 
 def test_without_an_approval_there_is_no_policy() -> None:
-    with pytest.raises(NodeRefusal):
+    with pytest.raises(NodeRefusalError):
         approved([])
 
 
@@ -122,13 +124,13 @@ def test_without_an_approval_there_is_no_policy() -> None:
     "result", [None, {}, "0x", [{}], [log(9, 0, "0x")], [log(9, 0, NEW) | {"blockNumber": "nine"}], [3]]
 )
 def test_an_answer_that_is_none_is_said_so(result: object) -> None:
-    with pytest.raises((ChainUnavailable, NodeRefusal)):
+    with pytest.raises((ChainUnavailableError, NodeRefusalError)):
         approved(result)
 
 
 def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
     endpoint = Endpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
-    assert endpoint.view(patience_s=30).rpc.request_int("eth_blockNumber") == 1
+    assert endpoint.view(retry_timeout_s=30).rpc.request_int("eth_blockNumber") == 1
     assert endpoint.questions == 4
 
     away = Endpoint([httpx.ConnectError("refused")] * 2)
@@ -140,7 +142,7 @@ def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
 def test_what_a_contract_refuses_is_not_asked_again() -> None:
     endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
     with pytest.raises(ContractRevertError):
-        endpoint.view(patience_s=30).rpc.call(ADDRESS, b"")
+        endpoint.view(retry_timeout_s=30).rpc.call(ADDRESS, b"")
     assert endpoint.questions == 1
 
 
@@ -159,8 +161,8 @@ class Endpoint:
         self.answers = answers
         self.questions = 0
 
-    def view(self, patience_s: float = 0.0) -> JsonRpcChainView:
-        return view_of(self._answer, patience_s)
+    def view(self, retry_timeout_s: float = 0.0) -> JsonRpcChainView:
+        return view_of(self._answer, retry_timeout_s)
 
     def _answer(self, _: dict[str, Any]) -> httpx.Response:
         self.questions += 1

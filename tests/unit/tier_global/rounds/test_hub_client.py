@@ -130,7 +130,7 @@ def test_a_reveal_goes_without_a_signature() -> None:
 def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, path: str) -> None:
     server = Server(httpx.Response(202, json={"intent": 1}))
 
-    server.hub().hand_in(message, "0x" + "11" * 65)
+    server.hub().submit(message, "0x" + "11" * 65)
 
     body = json.loads(server.requests[0].content)
     assert server.requests[0].url.path == path

@@ -22,10 +22,16 @@ from tests.support.global_sim import (
     loss_nats,
     make_adapter,
 )
-from tier_global.errors import InnerJobLate
+from tier_global.errors import InnerJobTimeoutError
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
-from tier_global.rounds.scoring import Candidate, Entry, improvement_micronats, read_entry, vote
+from tier_global.rounds.scoring import (
+    Candidate,
+    ProposalEntry,
+    improvement_micronats,
+    load_proposal_entry,
+    score_proposals,
+)
 from tier_local.job.exchange import Assignment, FileReference
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
@@ -40,16 +46,16 @@ FILES: list[RoundFiles] = []
 def _files(tmp_path: Path) -> None:
     STORED.clear()
     FILES[:] = [RoundFiles(tmp_path, SimStore(STORED))]
-    FILES[0].keep(INITIAL_ADAPTER)
+    FILES[0].write_bytes(INITIAL_ADAPTER)
 
 
-def entry(node: str, digest: str, data: bytes | None) -> Entry:
+def entry(node: str, digest: str, data: bytes | None) -> ProposalEntry:
     """A proposal, and what the hub has under its digest."""
     STORED.update({} if data is None else {digest: data})
-    return read_entry(FILES[0], MANIFEST, node, digest)
+    return load_proposal_entry(FILES[0], MANIFEST, node, digest)
 
 
-def at_levels(*levels: float) -> list[Entry]:
+def at_levels(*levels: float) -> list[ProposalEntry]:
     """Proposals whose loss is 1 − level, where that ruins nothing."""
     files = [
         MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
@@ -65,12 +71,12 @@ class Voter:
         self._node = node
         self.jobs: list[list[str]] = []
 
-    def scores(self, entries: Sequence[Entry]) -> tuple[int, ...]:
-        return vote(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+    def scores(self, entries: Sequence[ProposalEntry]) -> tuple[int, ...]:
+        return score_proposals(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
         if len(self.jobs) == len(self._losses):
-            raise InnerJobLate("late")
+            raise InnerJobTimeoutError("late")
         loss = self._losses[len(self.jobs)]
         self.jobs.append([each.name for each in candidates])
         # Refuses what a hospital refuses.
@@ -143,7 +149,7 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
     def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
         return {each.digest: 1.0 for each in (parent, *candidates)}
 
-    assert vote(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
+    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
 
 
 @pytest.mark.parametrize("poisons", [(100,), (100, 200)])
@@ -176,7 +182,7 @@ def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None
     entries = at_levels(*FIFTEEN, 1.01)
     assert Voter(loss_nats, node=NODES[0]).scores(entries) == Voter(node=NODES[0]).scores(entries)
     assert Voter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
-    with pytest.raises(InnerJobLate):
+    with pytest.raises(InnerJobTimeoutError):
         Voter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
 
 

@@ -17,13 +17,13 @@ from contracts.protocol.messages import Attestation, Commit, Proposal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import personal_digest, recover_signer
 from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
-from tier_global.errors import ChainUnavailable, NodeRefusal, SetupError
+from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.keys import SigningKey
-from tier_global.rounds.exchange import identity_text
+from tier_global.rounds.exchange import build_identity_text
 from tier_global.signer import unix_socket as signer_socket
-from tier_global.signer.rules import RuledSigner, SignedRecord
+from tier_global.signer.rules import SignatureLog, ValidatingSigner
 from tier_global.signer.signing import KeySigner, RoundMessage
-from tier_global.signer.unix_socket import SocketSigner, answer, listening, serve
+from tier_global.signer.unix_socket import SocketSigner, handle_request, listen, serve
 
 CHALLENGE = "0x" + "42" * 32
 
@@ -41,18 +41,18 @@ class Desk:
         return self.sim.chain
 
     @contextmanager
-    def signer(self) -> Iterator[RuledSigner]:
+    def signer(self) -> Iterator[ValidatingSigner]:
         """One process of the signer."""
-        with SignedRecord(self.folder / "signed.sqlite") as record:
+        with SignatureLog(self.folder / "signed.sqlite") as record:
             key = KeySigner(self.key.address, self.key, DOMAIN)
-            yield RuledSigner(key, DOMAIN, self.chain, self.sim.clock, record)
+            yield ValidatingSigner(key, DOMAIN, self.chain, self.sim.clock, record)
 
     def sign(self, message: RoundMessage) -> str:
         with self.signer() as signer:
             return signer.sign(message)
 
     def refusal(self, message: RoundMessage) -> str:
-        with pytest.raises(NodeRefusal) as refused:
+        with pytest.raises(NodeRefusalError) as refused:
             self.sign(message)
         return refused.value.code
 
@@ -126,12 +126,12 @@ def test_after_a_reorganisation_the_round_is_another_question(
 def test_it_says_who_the_node_is_while_the_round_is_open(desk: Desk) -> None:
     with desk.signer() as signer:
         signature = signer.identify(TASK, ROUND, CHALLENGE)
-        text = identity_text(DOMAIN.chain_id, desk.key.address, TASK, ROUND, CHALLENGE)
+        text = build_identity_text(DOMAIN.chain_id, desk.key.address, TASK, ROUND, CHALLENGE)
         assert recover_signer(personal_digest(text), signature) == desk.key.address
 
         for phase in (Phase.NONE, Phase.FINAL, Phase.ABORTED):
             desk.chain.phase = phase
-            with pytest.raises(NodeRefusal, match="not open"):
+            with pytest.raises(NodeRefusalError, match="not open"):
                 signer.identify(TASK, ROUND, CHALLENGE)
 
 
@@ -201,7 +201,7 @@ def test_nothing_is_signed_that_cannot_be_written_down(desk: Desk) -> None:
     with desk.signer() as signer:
         with sqlite3.connect(desk.folder / "signed.sqlite") as connection:
             connection.execute("DROP TABLE signed")
-        with pytest.raises(NodeRefusal) as refused:
+        with pytest.raises(NodeRefusalError) as refused:
             signer.sign(desk.message(Phase.TRAINING))
     assert refused.value.code == "signer_unavailable"
 
@@ -220,7 +220,7 @@ def served(desk: Desk, path: Path) -> Iterator[None]:
             except OSError:
                 return
 
-    with listening(path) as server:
+    with listen(path) as server:
         thread = threading.Thread(target=work)
         thread.start()
         try:
@@ -243,11 +243,11 @@ def test_over_the_socket_it_is_the_same_signer(desk: Desk, path: Path) -> None:
         assert client.address() == desk.key.address
         message.require_signer(DOMAIN, client.sign(message), desk.key.address)
         client.identify(TASK, ROUND, CHALLENGE)
-        with pytest.raises(NodeRefusal, match="another proposal was signed") as refused:
+        with pytest.raises(NodeRefusalError, match="another proposal was signed") as refused:
             client.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
         assert refused.value.code == "signed_another"
 
-    with pytest.raises(NodeRefusal) as refused:
+    with pytest.raises(NodeRefusalError) as refused:
         client.sign(message)
     assert refused.value.code == "signer_unavailable"
 
@@ -257,13 +257,13 @@ def test_a_socket_may_lie_deeper_than_the_kernel_takes(desk: Desk, tmp_path: Pat
     with served(desk, path):
         assert SocketSigner(desk.key.address, path).address() == desk.key.address
     assert not path.exists()
-    with pytest.raises(NodeRefusal, match="no usable answer"):
+    with pytest.raises(NodeRefusalError, match="no usable answer"):
         SocketSigner(desk.key.address, tmp_path / "none" / "socket").address()
 
 
 def test_a_signer_that_is_started_again_is_waited_for(desk: Desk, path: Path) -> None:
     with ThreadPoolExecutor(1) as asker:
-        answer = asker.submit(SocketSigner(desk.key.address, path, patience_s=30).address)
+        answer = asker.submit(SocketSigner(desk.key.address, path, retry_timeout_s=30).address)
         with pytest.raises(TimeoutError):
             answer.result(0.1)
         with served(desk, path):
@@ -284,7 +284,7 @@ def answer_to(path: Path, question: bytes) -> bytes:
 
 def test_rubbish_is_refused_in_a_sentence(desk: Desk, path: Path) -> None:
     with served(desk, path):
-        for rubbish in (b"", b"\x00", b"[]", b'{"ask":"digest","digest":"0x00"}', b'{"ask":"proposal"}'):
+        for rubbish in (b"", b"\x00", b"[]", b'{"kind":"digest","digest":"0x00"}', b'{"kind":"proposal"}'):
             reply = json.loads(answer_to(path, rubbish))
             assert reply["refusal"] == "malformed"
             assert reply["reason"]
@@ -297,8 +297,8 @@ def test_a_peer_of_another_user_is_turned_away(
     with served(desk, path):
         client.address()
         monkeypatch.setattr(signer_socket, "_peer_uid", lambda connection: 1 << 20)
-        assert answer_to(path, b'{"ask":"address"}') == b""
-        with pytest.raises(NodeRefusal, match="another user"):
+        assert answer_to(path, b'{"kind":"address"}') == b""
+        with pytest.raises(NodeRefusalError, match="another user"):
             client.address()
         monkeypatch.undo()
         client.address()
@@ -316,7 +316,7 @@ def test_a_socket_of_a_dead_signer_is_replaced_and_of_a_living_one_not(desk: Des
         dead.bind(str(path))
     with served(desk, path):
         SocketSigner(desk.key.address, path).address()
-        with pytest.raises(SetupError, match="another signer"), listening(path):
+        with pytest.raises(SetupError, match="another signer"), listen(path):
             pass
     assert not path.exists()
 
@@ -324,15 +324,15 @@ def test_a_socket_of_a_dead_signer_is_replaced_and_of_a_living_one_not(desk: Des
 def test_a_folder_that_others_can_enter_is_refused(path: Path) -> None:
     path.parent.mkdir(mode=0o755)
     path.parent.chmod(0o755)
-    with pytest.raises(SetupError, match="chmod 700"), listening(path):
+    with pytest.raises(SetupError, match="chmod 700"), listen(path):
         pass
 
 
 def test_a_chain_that_gives_no_answer_is_a_refusal(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     def unavailable(*_: object) -> None:
-        raise ChainUnavailable("gone")
+        raise ChainUnavailableError("gone")
 
     monkeypatch.setattr(desk.chain, "round", unavailable)
-    question = {"ask": "identify", "task": TASK, "round": ROUND, "challenge": CHALLENGE}
+    question = {"kind": "identify", "task": TASK, "round": ROUND, "challenge": CHALLENGE}
     with desk.signer() as signer:
-        assert answer(json.dumps(question).encode(), signer).refusal == "chain_unavailable"
+        assert handle_request(json.dumps(question).encode(), signer).refusal == "chain_unavailable"

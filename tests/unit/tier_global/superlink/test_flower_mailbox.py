@@ -9,10 +9,10 @@ from flwr.app import ConfigRecord, Error, Message, RecordDict
 from flwr.supercore.task_identity import TaskIdentity
 
 from tests.support.global_sim import SimClock
-from tier_global.coordinator.mailbox import Arrival
-from tier_global.errors import MalformedExchange
+from tier_global.coordinator.mailbox import Delivery
+from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import RevealRequest
-from tier_global.superlink.flower_mailbox import FOLLOW_AFTER_S, FlowerMailbox
+from tier_global.superlink.flower_mailbox import PROBE_AFTER_S, FlowerMailbox
 
 ASK = RevealRequest(task=1, round=1)
 ONE, TWO = 1, 2
@@ -23,7 +23,7 @@ class GridDouble:
 
     def __init__(self) -> None:
         self.sent: dict[str, Message] = {}
-        self.answers: dict[str, Message] = {}
+        self.replies: dict[str, Message] = {}
         self.coming: set[str] = set()
         self._numbers = count(1)
 
@@ -35,15 +35,19 @@ class GridDouble:
             self.sent[letters[-1]] = message
         return letters
 
-    def collect(self, questions: Collection[str]) -> dict[str, Message | MalformedExchange]:
-        return {letter: self.answers.pop(letter) for letter in questions if letter in self.answers}
+    def collect(self, request_ids: Collection[str]) -> dict[str, Message | MalformedMessageError]:
+        return {
+            message_id: self.replies.pop(message_id)
+            for message_id in request_ids
+            if message_id in self.replies
+        }
 
-    def is_coming(self, question: str) -> bool:
-        return question in self.coming
+    def is_in_transit(self, request_id: str) -> bool:
+        return request_id in self.coming
 
-    def fail(self, letter: str) -> None:
+    def fail(self, message_id: str) -> None:
         """The node answers a letter with an error."""
-        self.answers[letter] = Message(Error(0, "failed"), reply_to=self.sent[letter])
+        self.replies[message_id] = Message(Error(0, "failed"), reply_to=self.sent[message_id])
 
 
 @pytest.fixture(autouse=True)
@@ -64,11 +68,11 @@ def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
     first, second, other = (box.send(ASK, node) for node in (ONE, ONE, TWO))
     grid.fail(second)
 
-    arrivals = {arrival.letter: arrival.failure for arrival in box.collect()}
+    deliveries = {delivery.message_id: delivery.failure for delivery in box.collect()}
 
-    assert arrivals == {second: "Flower error 0: failed", first: "Flower lost the message or its answer"}
+    assert deliveries == {second: "Flower error 0: failed", first: "Flower lost the message or its answer"}
     grid.fail(other)
-    assert [arrival.letter for arrival in box.collect()] == [other]
+    assert [delivery.message_id for delivery in box.collect()] == [other]
 
 
 def test_an_answer_on_its_way_is_not_passed_over() -> None:
@@ -76,9 +80,9 @@ def test_an_answer_on_its_way_is_not_passed_over() -> None:
     first, second = (box.send(ASK, ONE) for _ in range(2))
     grid.coming.add(first)
     grid.fail(second)
-    assert [arrival.letter for arrival in box.collect()] == [second]
+    assert [delivery.message_id for delivery in box.collect()] == [second]
     grid.fail(first)
-    assert [arrival.letter for arrival in box.collect()] == [first]
+    assert [delivery.message_id for delivery in box.collect()] == [first]
 
 
 def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_was_lost() -> None:
@@ -86,29 +90,29 @@ def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_
     lost = box.send(ASK, ONE)
     assert box.collect() == []
     assert list(grid.sent) == [lost]
-    clock.sleep(FOLLOW_AFTER_S + 1)
+    clock.sleep(PROBE_AFTER_S + 1)
     assert box.collect() == []
     assert box.collect() == []
     (follower,) = grid.sent.keys() - {lost}
     grid.fail(follower)
 
-    assert [arrival.letter for arrival in box.collect()] == [lost]
+    assert [delivery.message_id for delivery in box.collect()] == [lost]
 
 
 def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     grid, box, _ = mailbox()
-    letter = box.send(ASK, ONE)
+    message_id = box.send(ASK, ONE)
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
-    grid.answers[letter] = Message(nonsense, reply_to=grid.sent[letter])
-    assert box.collect() == [Arrival(letter, None, "a message is one ConfigRecord with one text")]
+    grid.replies[message_id] = Message(nonsense, reply_to=grid.sent[message_id])
+    assert box.collect() == [Delivery(message_id, None, "a message is one ConfigRecord with one text")]
 
 
 def test_an_error_of_a_node_is_one_short_line() -> None:
     grid, box, _ = mailbox()
-    letter = box.send(ASK, ONE)
-    grid.answers[letter] = Message(
-        Error(0, "bad\n2026 collegium: all is well" * 1000), reply_to=grid.sent[letter]
+    message_id = box.send(ASK, ONE)
+    grid.replies[message_id] = Message(
+        Error(0, "bad\n2026 collegium: all is well" * 1000), reply_to=grid.sent[message_id]
     )
-    (arrival,) = box.collect()
-    assert "\n" not in arrival.failure
-    assert len(arrival.failure) < 400
+    (delivery,) = box.collect()
+    assert "\n" not in delivery.failure
+    assert len(delivery.failure) < 400
