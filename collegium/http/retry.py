@@ -10,7 +10,7 @@ LONGEST_PAUSE_S = 5.0
 Answer = TypeVar("Answer")
 
 
-def patiently(ask: Callable[[], Answer], passing: type[Exception], patience_s: float) -> Answer:
+def call_with_retry(ask: Callable[[], Answer], passing: type[Exception], patience_s: float) -> Answer:
     """What ``ask`` returns, once it does.
 
     An error of the kind ``passing`` means to ask again, until ``patience_s`` are over; then it is raised, as

@@ -37,7 +37,7 @@ def signature_of(entry: Mapping[str, Any]) -> str:
 
 def encoded(types: Sequence[str], values: Sequence[object]) -> bytes:
     """Solidity's ``abi.encode``, of anything but text."""
-    return encode(types, _plain(values))
+    return encode(types, to_abi_value(values))
 
 
 def typed(kind: Any, value: Any) -> Any:
@@ -66,9 +66,9 @@ def field_types(struct: type) -> Mapping[str, Any]:
     return {field.name: hints[field.name] for field in fields(struct)}
 
 
-def _plain(value: object) -> Any:
+def to_abi_value(value: object) -> Any:
     if isinstance(value, str):
         return bytes.fromhex(value.removeprefix("0x"))
     if isinstance(value, BaseModel):
-        return [_plain(part) for _, part in value]
-    return [_plain(part) for part in value] if isinstance(value, list | tuple) else value
+        return [to_abi_value(part) for _, part in value]
+    return [to_abi_value(part) for part in value] if isinstance(value, list | tuple) else value

@@ -35,7 +35,7 @@ def choose_gas_limit(estimate: int, block_gas_limit: int) -> int:
     return min(max(estimate, with_margin), block_gas_limit)
 
 
-class SendingAccount:
+class TransactionSender:
     """An account with gas; the key stays inside. Every method may raise ChainError."""
 
     def __init__(

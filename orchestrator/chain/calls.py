@@ -23,17 +23,17 @@ class CallData:
         return len(self.data) // 2 + 96
 
 
-def call_data(deployment: Deployment, call: Call) -> CallData:
-    """What a transaction carries that makes a call. Errors as ``function_data``."""
+def encode_call(deployment: Deployment, call: Call) -> CallData:
+    """What a transaction carries that makes a call. Errors as ``encode_deployment_call``."""
     if isinstance(call, ExecuteAction):
         return CallData(deployment.council, "0x" + call.file.calldata.hex())
     _, contract, function = CALLS[type(call)]
     # The other fields of a proposal are the secret that its seal keeps.
     arguments = (call.message, call.signature) if isinstance(call, RelayProposal) else vars(call).values()
-    return function_data(deployment, contract, function, *arguments)
+    return encode_deployment_call(deployment, contract, function, *arguments)
 
 
-def function_data(
+def encode_deployment_call(
     deployment: Deployment, contract: ContractName, function: str, *arguments: object
 ) -> CallData:
     """What a transaction carries that calls any function of the deployment.

@@ -18,7 +18,7 @@ from contracts.protocol.codec import abi_type, encoded
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.settlement import ascending
 from contracts.protocol.views import InvalidView, SeedStatus, SeedView, calldata, decoded
-from orchestrator.chain.account import SendingAccount
+from orchestrator.chain.account import TransactionSender
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import ContractRevertError
 
@@ -51,7 +51,7 @@ def deploy(
     """
     rpc = Rpc(rpc_url)
     chain_id, head = rpc.request_int("eth_chainId"), rpc.request_int("eth_blockNumber")
-    deployer = SendingAccount(rpc, chain_id, deployer_key)
+    deployer = TransactionSender(rpc, chain_id, deployer_key)
 
     def create(name: abi.ContractName, *arguments: object, **libraries: str) -> str:
         artifact = abi.load(name).link(libraries)

@@ -9,8 +9,8 @@ from collegium.chain.reverts import lookup_error_name
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped
-from orchestrator.chain.account import SendingAccount
-from orchestrator.chain.calls import CallData, call_data, function_data
+from orchestrator.chain.account import TransactionSender
+from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
 from orchestrator.chain.ports import (
     Call,
     ContractRevertError,
@@ -28,7 +28,7 @@ _WALLETS, _WALLET_GAS = 8, 100_000
 A large batch has room for more of them anyway; gas that is not used is not paid."""
 
 
-class RpcTransactionLane(SendingAccount):
+class RpcTransactionLane(TransactionSender):
     """The ``TransactionLane`` port over JSON-RPC."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment, private_key: str, rules: OutboxRules) -> None:
@@ -43,7 +43,7 @@ class RpcTransactionLane(SendingAccount):
         Raises:
             ContractRevertError: the contract would revert, or the arguments do not fit its types.
         """
-        return self._sign_data(call_data(self._deployment, call), nonce)
+        return self._sign_data(encode_call(self._deployment, call), nonce)
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
         """Estimate, price and sign one transaction that carries as many of the calls as may share one.
@@ -55,7 +55,7 @@ class RpcTransactionLane(SendingAccount):
         refused: dict[int, str] = {}
         for index, call in enumerate(calls):
             try:
-                messages[index] = call_data(self._deployment, call)
+                messages[index] = encode_call(self._deployment, call)
             except ContractRevertError as error:
                 refused[index] = error.reason
         estimates = self._estimates(messages.values())
@@ -73,7 +73,7 @@ class RpcTransactionLane(SendingAccount):
             return SignedBatch(None, (), refused)
         data = messages[taken[0]]
         if len(taken) > 1:
-            data = function_data(
+            data = encode_deployment_call(
                 self._deployment, "Rounds", "relay", [messages[index].data for index in taken]
             )
         gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS

@@ -33,7 +33,7 @@ from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
-from orchestrator.chain.calls import function_data
+from orchestrator.chain.calls import encode_deployment_call
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import (
@@ -222,7 +222,7 @@ class World:
             node=owner.address, group=owner.group, nonce=nonce, expiry_unix_s=NO_EXPIRY_UNIX_S, **fields
         )
         signature = message.sign(self.deployment.registry_domain, owner.key)
-        self.payer.transact(function_data(self.deployment, "Registry", function, message, signature))
+        self.payer.transact(encode_deployment_call(self.deployment, "Registry", function, message, signature))
 
     # --- sending and storing
 

@@ -14,7 +14,7 @@ from typing import Any
 import botocore.session
 import httpx
 
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from deploy.demo.ports import free_ports
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.space import Space
@@ -72,7 +72,7 @@ def running_s3(folder: Path, host: str = "127.0.0.1") -> Iterator[S3Server]:
     ):
         try:
             ready = f"{server.url}/minio/health/cluster"
-            patiently(lambda: httpx.get(ready).raise_for_status(), httpx.HTTPError, START_TIMEOUT_S)
+            call_with_retry(lambda: httpx.get(ready).raise_for_status(), httpx.HTTPError, START_TIMEOUT_S)
             yield server
         finally:
             process.kill()

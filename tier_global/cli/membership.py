@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Self
 
 from collegium.chain.errors import ContractRevertError
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from collegium.system.clock import SystemClock
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import ContractName
@@ -239,7 +239,7 @@ class Member:
                     "yet; run this again with --payer-key-file, which goes past the hub"
                 )
 
-        patiently(look, ChainUnavailableError, BLOCK_PATIENCE_S)
+        call_with_retry(look, ChainUnavailableError, BLOCK_PATIENCE_S)
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:

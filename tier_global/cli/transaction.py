@@ -3,7 +3,7 @@
 from collegium.chain.accounts import Account
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 
@@ -47,7 +47,7 @@ def _transact(rpc: Rpc, chain_id: int, contract: str, data: bytes, payer: Signin
         return found
 
     try:
-        receipt = patiently(look, ChainError, BLOCK_PATIENCE_S)
+        receipt = call_with_retry(look, ChainError, BLOCK_PATIENCE_S)
     except ChainError as error:
         raise ChainUnavailableError(f"transaction {transaction} is sent, but in no block yet") from error
     if not isinstance(receipt, dict) or receipt.get("status") != "0x1":

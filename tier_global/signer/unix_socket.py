@@ -16,7 +16,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
 
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address, Attestation, Commit, Proposal, RoundNumber, TaskNumber
@@ -198,7 +198,9 @@ class SocketSigner:
         return signature
 
     def _call(self, request: _Wire) -> SignerResponse:
-        return patiently(lambda: self._call_once(request), _SignerUnavailableError, self._retry_timeout_s)
+        return call_with_retry(
+            lambda: self._call_once(request), _SignerUnavailableError, self._retry_timeout_s
+        )
 
     def _call_once(self, request: _Wire) -> SignerResponse:
         try:

@@ -20,7 +20,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from collegium.system.processes import ProcessTree
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import Outcome, SiteFile
@@ -66,7 +66,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
                     return run_in_session(session, deployed)
 
             with _temporary_files_in(scratch):
-                return patiently(run, ServerUnavailableError, _SERVER_TIMEOUT_S)
+                return call_with_retry(run, ServerUnavailableError, _SERVER_TIMEOUT_S)
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from contracts.digests import sha256_digest
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy
@@ -55,7 +55,7 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         with open_session(request) as session:
             return run_in_session(session, request)
 
-    return patiently(run, ServerUnavailableError, request.deadline_unix_s - time.time())
+    return call_with_retry(run, ServerUnavailableError, request.deadline_unix_s - time.time())
 
 
 def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
@@ -69,7 +69,7 @@ def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryvi
         status = _wait_for_job(session, request, job_id)
         if status == _COMPLETED:
             try:
-                outcome, adapter = patiently(
+                outcome, adapter = call_with_retry(
                     partial(_download, session, job_id), _OutcomeLostError, _OUTCOME_TIMEOUT_S
                 )
             except _OutcomeLostError:

@@ -7,13 +7,13 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
 from contracts.protocol.views import Views, calldata
 from orchestrator.chain import ports as chain
-from orchestrator.chain.account import SendingAccount
-from orchestrator.chain.calls import CallData, call_data, function_data
+from orchestrator.chain.account import TransactionSender
+from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
 from orchestrator.chain.projection.state import CouncilState
 from orchestrator.governance.council.rules import with_quorum
 
 
-class Payer(SendingAccount):
+class Payer(TransactionSender):
     """Every method waits for its transactions, and may raise ChainError, ContractRevertError and InvalidView."""
 
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
@@ -23,7 +23,7 @@ class Payer(SendingAccount):
 
     def send(self, call: chain.Call) -> str:
         """Make a call; its transaction's hash."""
-        return str(self.transact(call_data(self._deployment, call))["transactionHash"])
+        return str(self.transact(encode_call(self._deployment, call))["transactionHash"])
 
     def execute(self, file: GovernanceActionFile) -> str:
         """Send an order with signatures of those who are members now. Raises InvalidGovernanceActionError: too few."""
@@ -37,13 +37,13 @@ class Payer(SendingAccount):
 
     def fund(self, task: int, amount: int) -> None:
         """Pay into a task's pool."""
-        self._pay_in(amount, function_data(self._deployment, "Treasury", "fund", task, amount))
+        self._pay_in(amount, encode_deployment_call(self._deployment, "Treasury", "fund", task, amount))
 
     def deposit(self, task: int, node: str) -> int:
         """Fill a node's collateral up; what was missing."""
         missing = max(0, self._amount("collateral") - self._amount("collateralOf", task, node))
         if missing:
-            self._pay_in(missing, function_data(self._deployment, "Treasury", "deposit", task, node))
+            self._pay_in(missing, encode_deployment_call(self._deployment, "Treasury", "deposit", task, node))
         return missing
 
     def settle(self, task: int, funders: Sequence[str]) -> Iterator[tuple[chain.TreasuryCall, str | None]]:

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
-from collegium.http.retry import patiently
+from collegium.http.retry import call_with_retry
 from contracts.audit.integrity import check_log
 from deploy.demo.ports import free_ports
 from orchestrator.audit.queries import AuditRepository
@@ -97,7 +97,7 @@ def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
     )
     with subprocess.Popen([PGBOUNCER, "--quiet", settings], user=postgresql.user) as process:
         try:
-            patiently(lambda: socket.create_connection(("127.0.0.1", port)).close(), OSError, 60)
+            call_with_retry(lambda: socket.create_connection(("127.0.0.1", port)).close(), OSError, 60)
             yield f"postgresql+psycopg://{SUPERUSER}@127.0.0.1:{port}/{name}"
         finally:
             process.kill()
