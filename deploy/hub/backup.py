@@ -17,7 +17,7 @@ from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.deployment import Deployment
 from deploy.hub import steps
 from deploy.hub.certificates import key_path
-from deploy.hub.database_copy import dump_database, dump_file_name
+from deploy.hub.database_dump import dump_database, dump_file_name
 from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
 from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.folder import FolderArtifactStore

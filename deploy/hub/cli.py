@@ -20,8 +20,8 @@ from collegium.cli.output import (
 )
 from collegium.system.checks import all_pass, format_checks
 from deploy.hub.chain import DeploymentPlan
+from deploy.hub.components import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
 from deploy.hub.errors import translate_errors
-from deploy.hub.parts import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
 from orchestrator.cli.server import ConfigOption, audit_local_operation, load_hub_settings, require_schema

@@ -30,10 +30,10 @@ from collegium.system.checks import (
 from contracts.digests import sha256_digest
 from deploy.hub import certificates, steps
 from deploy.hub.chain import check_chain, read_relayer_address
+from deploy.hub.components import Component, listen_addresses, superlink_environment, write_flower_connection
 from deploy.hub.errors import translate_errors
 from deploy.hub.expiry_checks import check_artifact_space, check_token_expiry
 from deploy.hub.folders import require_setting, sqlite_file, superlink_folder, writable_folders
-from deploy.hub.parts import Component, listen_addresses, superlink_environment, write_flower_connection
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import render_units

@@ -18,7 +18,7 @@ from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
 from deploy.hub.backup import BackupManifest, list_key_files, open_backup_artifacts
-from deploy.hub.database_copy import dump_file_name, restore_database
+from deploy.hub.database_dump import dump_file_name, restore_database
 from deploy.hub.doctor import is_worker_running
 from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_file
 from deploy.hub.init import lock_hub

@@ -14,8 +14,8 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain
 from deploy.hub.chain import DeploymentPlan
+from deploy.hub.components import flower_connection_file, write_flower_connection
 from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file, make_folders, require_setting
-from deploy.hub.parts import flower_connection_file, write_flower_connection
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units

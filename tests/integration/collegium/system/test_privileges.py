@@ -35,7 +35,7 @@ from collegium.system.privileges import (
 from collegium.verify.artifact_source import open_source
 from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
-from deploy.hub import backup, database_copy, folders
+from deploy.hub import backup, database_dump, folders
 from deploy.network import machine, node_setup, units
 from deploy.system import SystemSetupError, render_paths_directive
 from orchestrator.cli import inputs
@@ -308,13 +308,13 @@ def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> Non
     with as_owner_of(top / "users"), closing(sqlite3.connect(top / "users/hub.sqlite3")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
     copy = with_mode(make(top / "backup"), 0o700) / "copy"
-    database_copy.dump_database(settings, copy)
+    database_dump.dump_database(settings, copy)
     with closing(sqlite3.connect(copy)) as database:
         assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
     (top / "users/hub.sqlite3").unlink()
     link(top / "users/hub.sqlite3", copy)
     with pytest.raises(CommandError):
-        database_copy.dump_database(settings, copy.with_name("second"))
+        database_dump.dump_database(settings, copy.with_name("second"))
 
 
 def test_root_sends_the_hub_no_secret_in_place_of_a_token(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
