@@ -25,7 +25,7 @@ from collegium.verify.command import (
 )
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.evidence import verify_bundle
-from collegium.verify.output import print_verdict
+from collegium.verify.rendering import print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Verdict
 from collegium.verify.watch.folder import open_folder

@@ -14,7 +14,7 @@ import typer
 
 from collegium.chain.key_file import ChainKeyError
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
-from collegium.verify.output import say_no_verdict
+from collegium.verify.rendering import say_no_verdict
 from contracts.errors import ProtocolError
 
 TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]

@@ -22,7 +22,7 @@ from collegium.verify.command import (
 from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import InvalidInputError, VerificationError
-from collegium.verify.output import heading, say
+from collegium.verify.rendering import heading, say
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.verdict import Checkpoint
 from contracts.protocol.deployment import Deployment

@@ -23,7 +23,7 @@ from deploy.hub.settings_file import CA_FILE
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
-from orchestrator.cli.users import SystemUser, acting_as, find_service_user
+from orchestrator.cli.system_users import SystemUser, acting_as, find_service_user
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings

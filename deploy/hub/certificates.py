@@ -24,7 +24,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.privileges import require_root_only
 from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file
-from orchestrator.cli.users import SystemUser, acting_as
+from orchestrator.cli.system_users import SystemUser, acting_as
 
 _CLOCK_SKEW = timedelta(days=1)
 _INTERNAL_LIFETIME = timedelta(days=3650)

@@ -155,7 +155,7 @@ def start(
     from deploy.hub.proxy import find_nginx
     from deploy.hub.supervisor import supervise
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
-    from orchestrator.cli.users import acting_as, find_service_user
+    from orchestrator.cli.system_users import acting_as, find_service_user
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
@@ -193,7 +193,7 @@ def backup(
 ) -> CommandResult:
     """Save the hub, while it runs. Keep the keys elsewhere than the data."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
-    from orchestrator.cli.users import acting_as, find_service_user
+    from orchestrator.cli.system_users import acting_as, find_service_user
 
     settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]

@@ -15,7 +15,7 @@ from collegium.system.sandbox import NO_SANDBOX_VARIABLE
 from deploy.hub.certificates import key_path
 from deploy.hub.folders import PRIVATE_MODE, install_file, require_setting, superlink_folder
 from deploy.hub.proxy import ProxySettings
-from orchestrator.cli import users
+from orchestrator.cli import system_users
 from orchestrator.cli.server import require_no_restore
 from orchestrator.rounds.flower.command import CONNECTION
 from orchestrator.settings import Settings
@@ -36,7 +36,9 @@ class Component(StrEnum):
     @property
     def user_suffix(self) -> str:
         """What the name of its user ends in."""
-        return {Component.SUPERLINK: users.SUPERLINK, Component.PROXY: users.PROXY}.get(self, users.HUB)
+        return {Component.SUPERLINK: system_users.SUPERLINK, Component.PROXY: system_users.PROXY}.get(
+            self, system_users.HUB
+        )
 
 
 def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
@@ -51,14 +53,14 @@ def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
 def exec_component(component: Component, settings: Settings) -> NoReturn:
     """Replace this process by a part, as that part's user. Raises OSError, CommandError."""
     require_no_restore(settings)
-    user = users.find_service_user(settings, component.user_suffix)
+    user = system_users.find_service_user(settings, component.user_suffix)
     if component is Component.PROXY:
         # nginx itself gives root up, when it has its port and the certificate's key.
         proxy = ProxySettings.from_settings(settings)
         proxy.write()
         command = proxy.command()
         os.execve(command[0], command, _environment_without_settings())
-    users.become(user)
+    system_users.become(user)
     if component is Component.SUPERLINK:
         os.execve(sys.executable, _superlink_command(settings), superlink_environment(settings))
     if component is Component.WORKER:

@@ -38,7 +38,7 @@ from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.units import render_units
 from orchestrator.cli.server import require_no_restore, require_schema
-from orchestrator.cli.users import PROXY, SUPERLINK, acting_as, become, find_service_user
+from orchestrator.cli.system_users import PROXY, SUPERLINK, acting_as, become, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files

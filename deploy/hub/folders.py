@@ -9,7 +9,7 @@ from sqlalchemy import make_url
 from collegium.cli.output import bad_input
 from collegium.system.files import atomic_writer
 from collegium.system.privileges import open_folder, require_root_only, resolve_folder
-from orchestrator.cli.users import SUPERLINK, SystemUser, acting_as, find_service_user
+from orchestrator.cli.system_users import SUPERLINK, SystemUser, acting_as, find_service_user
 from orchestrator.settings import Settings
 
 PUBLIC_MODE, PRIVATE_MODE = 0o644, 0o600

@@ -16,7 +16,7 @@ from deploy.hub.folders import (
     registered_nodes_folder,
     require_setting,
 )
-from orchestrator.cli.users import PROXY, find_service_user
+from orchestrator.cli.system_users import PROXY, find_service_user
 from orchestrator.settings import Settings
 
 TEMPLATE = Path(__file__).parents[1] / "proxy" / "nginx.conf.template"

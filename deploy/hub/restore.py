@@ -28,7 +28,7 @@ from orchestrator.audit.tables import AuditEpoch, AuditRowRow
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.cli.server import restore_marker, trust_ca_file
-from orchestrator.cli.users import acting_as, find_service_user
+from orchestrator.cli.system_users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
 from orchestrator.composition import open_artifacts, open_database

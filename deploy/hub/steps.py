@@ -22,7 +22,7 @@ from deploy.hub.units import render_units
 from deploy.system import ensure_system_user
 from orchestrator.audit.service import AuditedRecords
 from orchestrator.cli.server import audit_local_operation, require_schema
-from orchestrator.cli.users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
+from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_database
 from orchestrator.database.engine import open_engine

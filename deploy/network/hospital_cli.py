@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, print_result
+from tier_local.cli.common import JsonOption, print_result
 from tier_local.errors import ExitCode
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
 from deploy.system import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
-from tier_local.cli.output import fail
+from tier_local.cli.common import fail
 from tier_local.errors import ExitCode, InnerRoundError
 
 _T = TypeVar("_T")

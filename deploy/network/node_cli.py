@@ -8,12 +8,12 @@ from typing import Annotated
 
 import typer
 
-from tier_global.cli import cli
+from tier_global.cli import main
+from tier_global.cli.common import ConfigOption
 from tier_global.cli.member_commands import OwnerKeyOption
-from tier_global.cli.output import ConfigOption
-from tier_local.cli.output import JsonOption, print_result
+from tier_local.cli.common import JsonOption, print_result
 
-app = typer.Typer(help=cli.app.info.help, add_completion=False, no_args_is_help=True)
+app = typer.Typer(help=main.app.info.help, add_completion=False, no_args_is_help=True)
 
 
 @app.command()
@@ -185,4 +185,4 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     )
 
 
-app.add_typer(cli.app)
+app.add_typer(main.app)

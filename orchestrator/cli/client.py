@@ -39,7 +39,7 @@ def open_hub(
     if url is None and (settings := load_local_settings()) is not None:
         url = settings.local_url
         if token_file is None:
-            from orchestrator.cli.users import acting_as, find_service_user
+            from orchestrator.cli.system_users import acting_as, find_service_user
 
             # The hub's user could make it a link to a secret of root's, which its API would then receive.
             token_file, reader = settings.token_folder / "admin", acting_as(find_service_user(settings))

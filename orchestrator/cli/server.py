@@ -95,7 +95,7 @@ def _raise_open_file_limit() -> int:
 @contextmanager
 def as_hub_user(settings: "Settings") -> Iterator[None]:
     """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
-    from orchestrator.cli.users import acting_as, find_service_user
+    from orchestrator.cli.system_users import acting_as, find_service_user
 
     with translate_database_errors(), acting_as(find_service_user(settings)):
         require_schema(settings)
@@ -119,7 +119,7 @@ def become_hub_user() -> "Settings":
     Raises:
         CommandError: The settings are invalid, their user does not exist, or a restore has not ended.
     """
-    from orchestrator.cli.users import become, find_service_user
+    from orchestrator.cli.system_users import become, find_service_user
     from orchestrator.common.settings_file import settings_file
 
     settings = load_hub_settings()

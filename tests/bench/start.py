@@ -18,7 +18,7 @@ from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 STARTS = 5
 MAX_S = 2.0
 WITHOUT = "import sys; sys.modules.update(torch=None, flwr=None); "
-SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from orchestrator.cli.main import main; main()"
+SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
 IMPORT = WITHOUT + "import orchestrator.app"
 COMPILED = {"PYTHONDONTWRITEBYTECODE": ""}
 """As Python is where nobody says otherwise: what is compiled once is kept."""

@@ -7,7 +7,7 @@ from pathlib import Path
 from playwright.sync_api import Page, expect
 from typer.testing import CliRunner
 
-from orchestrator.cli.main import app as collegium
+from collegium.cli.main import app as collegium
 from tests.browser.chromium import violations
 
 

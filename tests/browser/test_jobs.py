@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 from typer.testing import CliRunner
 
+from collegium.cli.main import app as collegium
 from collegium.verify.cli import app as verify
 from contracts.digests import ZERO_DIGEST, file_digest, sha256_digest
 from contracts.protocol.invite import Invite
@@ -25,7 +26,6 @@ from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
-from orchestrator.cli.main import app as collegium
 from orchestrator.identity.people import PeopleService
 from tests.browser.chromium import Tabs, served, violations
 from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says

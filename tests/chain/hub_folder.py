@@ -7,10 +7,10 @@ from typing import Any
 
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.system.settings_file import read_values
 from contracts.protocol.signatures import address_of, new_private_key
 from deploy.demo.ports import free_ports
-from orchestrator.cli.main import app
 from orchestrator.settings import Settings, settings_of
 from tests.chain.anvil import Anvil
 from tests.chain.world import MEMBERS, write_key

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from collegium.chain.accounts import Account
 from collegium.chain.errors import ChainError
+from collegium.cli.main import app
 from collegium.verify.anchors import read_anchors
 from contracts.api.ledger import IntentStatus
 from contracts.audit.log import AuditEntry, epoch_root
@@ -20,7 +21,6 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
-from orchestrator.cli.main import app
 from orchestrator.database import DatabaseRecords
 from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE
 from tests.chain.anvil import RICH_KEYS, Anvil

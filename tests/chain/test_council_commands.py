@@ -10,12 +10,12 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner, Result
 
+from collegium.cli.main import app
 from collegium.client.api import Client
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S, Terms
-from orchestrator.cli.main import app
 from orchestrator.worker.retention import is_named
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.cli.main import app
 from orchestrator.database import DatabaseRecords
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.worker.indexer import Indexer

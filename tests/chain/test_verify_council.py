@@ -8,7 +8,7 @@ import pytest
 from eth_utils.crypto import keccak
 
 from collegium.verify.facts import TaskFacts
-from collegium.verify.output import print_verdict
+from collegium.verify.rendering import print_verdict
 from collegium.verify.signers import parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.protocol import governance_actions

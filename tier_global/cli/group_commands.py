@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tier_global.cli.common import ConfigOption, JsonOption, handle_errors, print_result
 from tier_global.cli.member_commands import OwnerKeyOption
-from tier_global.cli.output import ConfigOption, JsonOption, handle_errors, print_result
 
 if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_global.cli.output import ConfigOption, ExitCode, JsonOption, fail, handle_errors, print_result
+from tier_global.cli.common import ConfigOption, ExitCode, JsonOption, fail, handle_errors, print_result
 
 if TYPE_CHECKING:
     from tier_global.cli.membership import Member

@@ -9,7 +9,7 @@ from pathlib import Path
 from collegium.system.parent_process import die_with_parent
 from collegium.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
-from tier_global.cli.output import NodePart
+from tier_global.cli.common import NodePart
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key

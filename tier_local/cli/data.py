@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, handle_errors, print_result
+from tier_local.cli.common import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 

@@ -261,7 +261,7 @@ def _followed(out_folder: Path) -> Iterator[None]:
     if not sys.stderr.isatty():
         yield
         return
-    from tier_local.cli.output import progress_bars
+    from tier_local.cli.common import progress_bars
 
     ended = threading.Event()
 

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.output import JsonOption, handle_errors, print_result
+from tier_local.cli.common import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 
 model_app = typer.Typer(

@@ -6,8 +6,8 @@ from typing import Annotated
 import typer
 
 from collegium.system.files import atomic_write
+from tier_local.cli.common import JsonOption, handle_errors, print_result
 from tier_local.cli.data import ColumnOption, FilesArgument
-from tier_local.cli.output import JsonOption, handle_errors, print_result
 from tier_local.errors import InvalidInputError
 from tier_local.imports import do_without_torch
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from contracts.sanitize import readable
+from tier_local.cli.common import JsonOption, handle_errors, print_result, progress_bars
 from tier_local.cli.data import ColumnOption
-from tier_local.cli.output import JsonOption, handle_errors, print_result, progress_bars
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
 

@@ -13,6 +13,7 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.cli.output import ExitCode
 from collegium.client import artifacts
 from collegium.client.api import Client
@@ -20,7 +21,6 @@ from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import Session
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
-from orchestrator.cli.main import app
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, task_spec
 from tests.support.orchestrator_server import serving

@@ -12,7 +12,7 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.schema import CreateIndex, CreateTable
 from typer.testing import CliRunner
 
-from orchestrator.cli.main import app
+from collegium.cli.main import app
 from orchestrator.database.base import all_tables
 from orchestrator.database.engine import open_engine
 from orchestrator.migrations.migrate import alembic_config, migrate

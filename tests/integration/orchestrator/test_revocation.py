@@ -8,9 +8,9 @@ import pytest
 from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
-from orchestrator.cli.main import app
 from orchestrator.common.errors import NotAllowed, Unauthenticated
 from orchestrator.composition import WebhookOutlet
 from orchestrator.governance.enrolment.service import EnrolmentService

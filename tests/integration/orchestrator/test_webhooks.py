@@ -16,7 +16,7 @@ import pytest
 from standardwebhooks import Webhook
 from typer.testing import CliRunner
 
-from orchestrator.cli.main import app
+from collegium.cli.main import app
 from orchestrator.common.errors import WebhookRefused
 from orchestrator.composition import WebhookOutlet
 from orchestrator.database import Database, UnitOfWork

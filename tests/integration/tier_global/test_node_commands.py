@@ -27,7 +27,7 @@ from tests.chain.world import Script, World, default_adapter
 from tests.support.flower_rig import until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
-from tier_global.cli.cli import app
+from tier_global.cli.main import app
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.keys import create_key, write_private
@@ -569,7 +569,7 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
 @contextmanager
 def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]]:
     """`collegium node signer`, once it answers."""
-    command = [sys.executable, "-c", "from tier_global.cli.cli import app; app()", "signer"]
+    command = [sys.executable, "-c", "from tier_global.cli.main import app; app()", "signer"]
     process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
     try:
         until(lambda: process.poll() is not None or answers(path), 30.0, "the signer")

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from orchestrator.artifacts.checks import stored_spec
-from orchestrator.cli.main import app
 from tests.support.local_world import write_records
 from tests.support.one_hospital import ask, make_site
 from tests.support.orchestrator_double_rig import Rig

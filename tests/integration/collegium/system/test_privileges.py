@@ -22,6 +22,7 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from collegium.cli import plugins
+from collegium.cli.main import app
 from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
 from collegium.system import privileges
@@ -40,12 +41,11 @@ from deploy.network import machine, node_setup, units
 from deploy.system import SystemSetupError, render_paths_directive
 from orchestrator.cli import inputs
 from orchestrator.cli.client import open_hub
-from orchestrator.cli.main import app
-from orchestrator.cli.users import find_service_user
+from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, settings_of
 from tier_global.cli import start
-from tier_global.cli.output import NodePart
+from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import ExitCode, InvalidInputError

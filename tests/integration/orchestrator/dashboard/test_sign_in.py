@@ -13,9 +13,9 @@ from fastapi.testclient import TestClient
 from sqlalchemy import delete, select
 from typer.testing import CliRunner
 
+from collegium.cli.main import app as collegium
 from contracts.api.identity import Role
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.cli.main import app as collegium
 from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE
 from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord

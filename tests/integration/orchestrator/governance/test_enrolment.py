@@ -16,12 +16,12 @@ from eth_utils.crypto import keccak
 from typer.testing import CliRunner, Result
 
 from collegium.chain.accounts import Account
+from collegium.cli.main import app as hub_app
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment
 from deploy.demo.ports import free_ports
 from deploy.network.node_cli import app as node_app
-from orchestrator.cli.main import app as hub_app
 from orchestrator.governance.enrolment.service import invite_digest
 from tests.support.databases import Databases, all_rows
 from tests.support.node_settings import set_settings

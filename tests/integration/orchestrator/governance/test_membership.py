@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.cli.output import ExitCode
 from collegium.client.api import Client
 from contracts.digests import sha256_digest
@@ -16,7 +17,6 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, Dismiss, Pause, Unpause, VoidRound
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Revocation, Rotation
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.cli.main import app
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig

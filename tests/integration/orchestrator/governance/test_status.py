@@ -26,7 +26,7 @@ from tests.support.databases import Databases
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_spec
-from tier_global.cli.declaring import (
+from tier_global.cli.status_reporter import (
     MAX_REFRESH_INTERVAL_S,
     POLL_INTERVAL_S,
     StatusReporter,

@@ -14,13 +14,13 @@ from starlette.responses import StreamingResponse
 from starlette.testclient import TestClient
 from typer.testing import CliRunner
 
+from collegium.cli.main import app
 from collegium.client.api import Client
 from contracts.audit import evidence
 from contracts.audit.log import read_rows
 from contracts.digests import sha256_digest
 from orchestrator.audit import export
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.cli.main import app
 from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService

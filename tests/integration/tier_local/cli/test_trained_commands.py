@@ -22,7 +22,7 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
-from tier_local.cli.local import app
+from tier_local.cli.main import app
 from tier_local.runners import commands
 from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, load_tokenizer

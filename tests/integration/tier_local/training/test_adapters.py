@@ -18,7 +18,7 @@ from contracts.task.base_model import Precision
 from tests.integration.tier_local.training.test_architectures import FAMILIES, GPT, TINY, TOKENS_BT, model_of
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
-from tier_local.cli.output import handle_errors
+from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
 from tier_local.training.language_model import LanguageModel, load_model

@@ -11,10 +11,9 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
-from collegium.cli import plugins
+from collegium.cli import main, plugins
+from collegium.cli.main import app
 from collegium.cli.output import ExitCode
-from orchestrator.cli import main
-from orchestrator.cli.main import app
 from orchestrator.migrations.migrate import migrate
 
 runner = CliRunner()
@@ -170,7 +169,7 @@ def test_daemons_without_their_settings_say_what_is_missing(
 
 def test_help_imports_nothing_heavy() -> None:
     code = (
-        "import sys; from typer.testing import CliRunner; from orchestrator.cli.main import app\n"
+        "import sys; from typer.testing import CliRunner; from collegium.cli.main import app\n"
         "assert CliRunner().invoke(app, ['--help']).exit_code == 0\n"
         "heavy = {'web3', 'flwr', 'torch', 'sqlalchemy', 'fastapi', 'numpy', 'httpx', 'pydantic'}\n"
         "print(sorted(heavy & set(sys.modules)))"

@@ -10,7 +10,7 @@ from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.local_policies import FLOOR, PARENT_DIGEST, Hospital, make_tensors
 from tier_local.cli.jobs import main
-from tier_local.cli.local import app
+from tier_local.cli.main import app
 from tier_local.policy.description import max_updates_per_year
 from tier_local.policy.egress import LOG_FILE
 from tier_local.policy.enforcer import SiteResult

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from tier_global.cli import group_commands, member_commands
-from tier_global.cli.output import (
+from tier_global.cli.common import (
     ConfigOption,
     ExitCode,
     JsonOption,
@@ -94,8 +94,8 @@ def report_status(config: ConfigOption = None, parent: ParentOption = None) -> N
     from contextlib import suppress
 
     from collegium.system.parent_process import die_with_parent
-    from tier_global.cli.declaring import report_forever
     from tier_global.cli.settings import open_settings
+    from tier_global.cli.status_reporter import report_forever
     from tier_global.errors import SetupError
     from tier_global.logs import configure_logging
 
