@@ -214,15 +214,19 @@ def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, i
 def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
     try:
         round_number = 1 if what == "leaves again" else seed + 2
-        guard = hospital.guard("evaluate" if what == "evaluates" else "train", round_number=round_number)
-        guard.admit(hospital.spec)
+        enforcer = hospital.enforcer(
+            "evaluate" if what == "evaluates" else "train", round_number=round_number
+        )
+        enforcer.admit(hospital.spec)
         if what == "dies before the work":
             return
-        guard.begin_work(24)
+        enforcer.begin_work(24)
         if what == "dies before the door":
             return
         adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        answer = guard.release_result(make_tensors(99), SiteResult(adapter=adapter, metrics={"records": 24}))
+        answer = enforcer.release_result(
+            make_tensors(99), SiteResult(adapter=adapter, metrics={"records": 24})
+        )
         if answer.adapter is not None:
             left.append(hospital.spec.manifest.encode(answer.adapter))
     except PolicyRefusalError:

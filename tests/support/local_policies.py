@@ -88,9 +88,9 @@ class Hospital:
         self.policy_file.chmod(0o600)
         return self
 
-    def errand(self, use: DataUse = "train", **changes: Any) -> JobContext:
+    def job_context(self, use: DataUse = "train", **changes: Any) -> JobContext:
         """What a job's process is sent for."""
-        errand = JobContext(
+        job_context = JobContext(
             site="hospital-1",
             use=use,
             parent_digest=PARENT_DIGEST,
@@ -98,12 +98,12 @@ class Hospital:
             recipient="the server of aurora",
             approved_policy_digest=None,
         )
-        return replace(errand, **changes)
+        return replace(job_context, **changes)
 
-    def guard(self, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
+    def enforcer(self, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
         """A guard as a new job's process has it."""
-        errand = self.errand(use, **changes)
-        return PolicyEnforcer(errand, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
+        job_context = self.job_context(use, **changes)
+        return PolicyEnforcer(job_context, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
 
 
 def make_tensors(seed: int, scale: float = 1.0) -> dict[str, FloatArray]:

@@ -67,8 +67,8 @@ def ask(
     site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
 ) -> Meta:
     """What the hospital answers when it is to train or evaluate this adapter, and is told its digest."""
-    wire = TransportDouble()
-    offered = publish_adapter(wire, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
+    transport = TransportDouble()
+    offered = publish_adapter(transport, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
     assignment = Assignment(
         kind=kind,
         spec=spec.canonical_bytes().decode(),
@@ -76,7 +76,7 @@ def ask(
         round_number=1,
         adapters={PARENT: offered},
     )
-    return handle_assignment(site, encode_assignment(assignment), wire)
+    return handle_assignment(site, encode_assignment(assignment), transport)
 
 
 def main(folder: Path, trainer: str) -> None:

@@ -77,7 +77,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def __init__(self) -> None:
         # The answers of sites that fail are looked at here, and are no reason for NVFlare to panic.
         super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
-        self._news: dict[str, SiteHeartbeat] = {}
+        self._heartbeats: dict[str, SiteHeartbeat] = {}
 
     def run(self) -> None:
         """Ask, fold, write; a failure becomes an outcome too, so that nobody waits for nothing."""
@@ -86,7 +86,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         inputs = Path(workspace.get_app_dir(job_id)) / CONFIG_FOLDER
         results = Path(workspace.get_run_dir(job_id))
         try:
-            outcome = self._ask_and_fold(JobFile.read(inputs / JOB_FILE), inputs, results)
+            outcome = self._run_round(JobFile.read(inputs / JOB_FILE), inputs, results)
         except SiteRefusalError as error:
             outcome = Outcome(
                 failure=str(error), exit_code=error.exit_code, refused_by=error.site, rule=error.rule.value
@@ -97,22 +97,22 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         except OSError as error:
             failure = f"the network's server: {error.strerror or type(error).__name__}"
             outcome = Outcome(failure=failure, exit_code=JobFailedError.exit_code)
-        beside = results / f"{OUTCOME_FILE}.part"
-        outcome.model_copy(update={"heartbeats": tuple(self._news.values())}).write(beside)
-        beside.replace(results / OUTCOME_FILE)
+        partial_file = results / f"{OUTCOME_FILE}.part"
+        outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())}).write(partial_file)
+        partial_file.replace(results / OUTCOME_FILE)
 
-    def _ask_and_fold(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
+    def _run_round(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
         spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
         if job.is_dry_run:
-            return Outcome(dry_run_failures=tuple(self._objections(job, spec)))
+            return Outcome(dry_run_failures=tuple(self._dry_run(job, spec)))
         work = results / WORK_FOLDER
         work.mkdir()
-        usable = _select_replies(job, self._ask(job, spec, inputs, work))
-        in_order = [usable.answers[site] for site in sorted(usable.answers)]
+        selected = _select_replies(job, self._collect_replies(job, spec, inputs, work))
+        in_order = [selected.replies[site] for site in sorted(selected.replies)]
         if job.kind == "train":
             parent = _load_adapter(job.adapters[PARENT], spec, inputs, work)
             outcome = _aggregate_training(results / RESULT_FILE, spec, in_order, parent)
-            if len(in_order) == 1 and usable.left_out:
+            if len(in_order) == 1 and selected.left_out:
                 # All figures would be that one hospital's.
                 outcome = Outcome(losses_nats=dict.fromkeys(outcome.losses_nats))
         else:
@@ -123,44 +123,48 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             for file in files:
                 (inputs / file).unlink()
         return outcome.model_copy(
-            update={"sites": tuple(sorted(usable.answers)), "sites_left_out": usable.left_out}
+            update={"sites": tuple(sorted(selected.replies)), "sites_left_out": selected.left_out}
         )
 
-    def _objections(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
+    def _dry_run(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
         """What would keep each site from training, and from voting."""
         stop = Signal(parent=self.abort_signal)
         with _trigger_at(stop, job.reply_deadline_unix_s):
             for kind in JOB_KIND_LABELS:
-                asked = job.model_copy(update={"kind": kind})
-                answers = self._announced(
-                    asked, _build_task(asked, spec, {}, is_precheck=True), job.sites, stop
+                job_of_kind = job.model_copy(update={"kind": kind})
+                replies = self._broadcast(
+                    job_of_kind, _build_task(job_of_kind, spec, {}, is_precheck=True), job.sites, stop
                 )
-                said = {_site_name(answer): answer.meta for answer in answers}
+                metas = {_site_name(response): response.meta for response in replies}
                 self.cancel_all_tasks(fl_ctx=self.fl_ctx)
                 for site in job.sites:
-                    if site not in said:
+                    if site not in metas:
                         yield DryRunFailure(
                             site=site, kind=kind, message=f"no answer: {PROCESS_KILLED_MESSAGE}"
                         )
-                    elif (failure := decode_failure(said[site])) is not None:
-                        rule = decode_refusal_rule(said[site])
+                    elif (failure := decode_failure(metas[site])) is not None:
+                        rule = decode_refusal_rule(metas[site])
                         yield DryRunFailure(site=site, kind=kind, message=shown(failure[1]), rule=rule)
 
-    def _ask(self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path) -> dict[str, FetchedReply]:
+    def _collect_replies(
+        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path
+    ) -> dict[str, FetchedReply]:
         """The answers that are here, whole, by the time until which sites may answer."""
         stop = Signal(parent=self.abort_signal)
         cell = self.engine.get_cell()
-        wire = CellTransport(cell, stop, _CHUNK_TIMEOUT_SECONDS)
+        transport = CellTransport(cell, stop, _CHUNK_TIMEOUT_SECONDS)
         fetches: dict[str, Future[FetchedReply]] = {}
         # Waits for nobody at the end: a fetch from a site that froze in the middle of its answer is given up.
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
             with _trigger_at(stop, job.reply_deadline_unix_s):
-                could_answer = len(job.sites)
-                for answer in self._answers(job, spec, inputs, work, wire, stop):
-                    fetches[_site_name(answer)] = pool.submit(fetch_reply, answer.meta, job, spec, work, wire)
-                    could_answer -= is_failure(answer.meta)
-                    if could_answer < job.min_sites:
+                remaining = len(job.sites)
+                for response in self._request_work(job, spec, inputs, work, transport, stop):
+                    fetches[_site_name(response)] = pool.submit(
+                        fetch_reply, response.meta, job, spec, work, transport
+                    )
+                    remaining -= is_failure(response.meta)
+                    if remaining < job.min_sites:
                         # Whoever asked for the job can ask again soon.
                         break
                 while wait(fetches.values(), _POLL_SECONDS).not_done and not stop.triggered:
@@ -168,68 +172,70 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         finally:
             stop.trigger(True)
             pool.shutdown(wait=False, cancel_futures=True)
-            wire.close()
+            transport.close()
         for site, fetched in fetches.items():
             if fetched.done() and not fetched.cancelled() and (error := fetched.exception()) is not None:
                 self.error(f"the answer of site {site} cannot be kept: {error}")
         return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
 
-    def _answers(
-        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: FileTransport, stop: Signal
+    def _request_work(
+        self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, transport: FileTransport, stop: Signal
     ) -> Iterator[FLModel]:
         """What the sites say: no, before any of them works, or what came of the work."""
-        willing, unwilling = 0, set()
-        for answer in self._announced(job, _build_task(job, spec, {}, is_precheck=True), job.sites, stop):
-            if is_failure(answer.meta):
-                unwilling.add(_site_name(answer))
-                yield answer
+        accepted, declined = 0, set()
+        for response in self._broadcast(job, _build_task(job, spec, {}, is_precheck=True), job.sites, stop):
+            if is_failure(response.meta):
+                declined.add(_site_name(response))
+                yield response
             else:
-                willing += 1
-            if willing == job.min_sites:
+                accepted += 1
+            if accepted == job.min_sites:
                 break
         else:
             return
         # Who answers only the next task would have NVFlare forget the first one twice, and then no other.
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
-        task = _build_task(job, spec, _publish_adapters(job, spec, inputs, work, wire))
-        yield from self._announced(job, task, set(job.sites) - unwilling, stop)
+        task = _build_task(job, spec, _publish_adapters(job, spec, inputs, work, transport))
+        yield from self._broadcast(job, task, set(job.sites) - declined, stop)
 
-    def _announced(
+    def _broadcast(
         self, job: JobFile, task: FLModel, sites: Collection[str], stop: Signal
     ) -> Iterator[FLModel]:
         """Answers as sites announce them, until all have, time is up, or nobody is left who could."""
-        there = {client.name for client in self.engine.get_clients()}
-        targets = [site for site in sorted(sites) if site in there]
-        announced: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
-        self.send_model(_NVFLARE_TASK[job.kind], task, targets, callback=announced.put)
-        came = 0
-        while came < len(targets) and not stop.triggered:
+        connected = {client.name for client in self.engine.get_clients()}
+        targets = [site for site in sorted(sites) if site in connected]
+        received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
+        self.send_model(_NVFLARE_TASK[job.kind], task, targets, callback=received.put)
+        count = 0
+        while count < len(targets) and not stop.triggered:
             # Looked at before the queue: what came just before the end still counts.
             nobody_left = not self.get_num_standing_tasks()
             try:
-                answer = announced.get(timeout=_POLL_SECONDS)
+                response = received.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 if nobody_left:
                     return
             else:
-                came += 1
-                self._hear(answer)
-                yield answer
+                count += 1
+                self._record_heartbeat(response)
+                yield response
 
-    def _hear(self, answer: FLModel) -> None:
-        site = _site_name(answer)
-        earlier = self._news.get(site)
-        news = decode_heartbeat(site, answer.meta).merge(earlier)
+    def _record_heartbeat(self, response: FLModel) -> None:
+        site = _site_name(response)
+        earlier = self._heartbeats.get(site)
+        heartbeat = decode_heartbeat(site, response.meta).merge(earlier)
         # In a rehearsal, a yes to voting does not take back a no to training.
-        self._news[site] = news.model_copy(update={"problem": news.problem or (earlier and earlier.problem)})
+        self._heartbeats[site] = heartbeat.model_copy(
+            update={"problem": heartbeat.problem or (earlier and earlier.problem)}
+        )
 
 
 def _publish_adapters(
-    job: JobFile, spec: TaskSpec, inputs: Path, work: Path, wire: FileTransport
+    job: JobFile, spec: TaskSpec, inputs: Path, work: Path, transport: FileTransport
 ) -> dict[str, FileReference]:
     """The job's adapters, for the sites to fetch, each as the canonical file of the task's manifest."""
     return {
-        name: publish_adapter(wire, spec.manifest, _load_adapter(files, spec, inputs, work), work)
+        name: publish_adapter(transport, spec.manifest, _load_adapter(files, spec, inputs, work), work)
         for name, files in sorted(job.adapters.items())
     }
 
@@ -239,8 +245,8 @@ def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path
     return adapter_of(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
-def _site_name(answer: FLModel) -> str:
-    return str(answer.meta["client_name"])
+def _site_name(response: FLModel) -> str:
+    return str(response.meta["client_name"])
 
 
 def _build_task(
@@ -265,7 +271,7 @@ def _build_task(
 class _SelectedReplies:
     """The answers that count, by site, and why the other sites have none."""
 
-    answers: Mapping[str, FetchedReply]
+    replies: Mapping[str, FetchedReply]
     left_out: Mapping[str, ExclusionReason]
 
 
@@ -276,12 +282,12 @@ def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _Selec
         InnerRoundError: fewer sites than are needed answered; the first site that failed says why.
             SiteRefusalError, where its policy refuses.
     """
-    failures = {site: decode_failure(answer.meta) for site, answer in by_site.items()}
-    answers = {site: answer for site, answer in by_site.items() if failures[site] is None}
+    failures = {site: decode_failure(response.meta) for site, response in by_site.items()}
+    replies = {site: response for site, response in by_site.items() if failures[site] is None}
     left_out: dict[str, ExclusionReason] = {
-        site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - answers.keys())
+        site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - replies.keys())
     }
-    if len(answers) < job.min_sites:
+    if len(replies) < job.min_sites:
         for site in left_out:
             if (failure := failures.get(site)) is not None:
                 exit_code, message = failure
@@ -293,9 +299,9 @@ def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _Selec
         why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(left_out)
         raise JobFailedError(
-            f"{len(answers)} sites answered, {job.min_sites} must; no answer from {silent}{why}"
+            f"{len(replies)} sites answered, {job.min_sites} must; no answer from {silent}{why}"
         )
-    return _SelectedReplies(answers, left_out)
+    return _SelectedReplies(replies, left_out)
 
 
 @contextlib.contextmanager
@@ -318,36 +324,36 @@ def _succeeded(fetched: "Future[FetchedReply]") -> bool:
 
 
 def _aggregate_training(
-    result_file: Path, spec: TaskSpec, answers: Sequence[FetchedReply], parent: Tensors
+    result_file: Path, spec: TaskSpec, replies: Sequence[FetchedReply], parent: Tensors
 ) -> Outcome:
-    adapters = [answer.adapter for answer in answers if answer.adapter is not None]
+    adapters = [response.adapter for response in replies if response.adapter is not None]
     with result_file.open("wb") as file:
         write_mean(adapters, spec, parent, file)
-    replies = [answer.reply for answer in answers]
+    site_replies = [response.reply for response in replies]
     return Outcome(
-        records=sum(reply.records for reply in replies),
-        records_too_long=sum(reply.records_too_long for reply in replies),
-        trained_tokens=sum(reply.trained_tokens for reply in replies),
-        sites_on_gpu=sum(reply.on_gpu for reply in replies),
+        records=sum(reply.records for reply in site_replies),
+        records_too_long=sum(reply.records_too_long for reply in site_replies),
+        trained_tokens=sum(reply.trained_tokens for reply in site_replies),
+        sites_on_gpu=sum(reply.on_gpu for reply in site_replies),
         losses_nats={
-            "first": _mean_loss_nats([reply.first_loss_nats for reply in replies]),
-            "last": _mean_loss_nats([reply.last_loss_nats for reply in replies]),
+            "first": _mean_loss_nats([reply.first_loss_nats for reply in site_replies]),
+            "last": _mean_loss_nats([reply.last_loss_nats for reply in site_replies]),
         },
     )
 
 
-def _mean_loss_nats(of_sites: Sequence[float | None]) -> float | None:
+def _mean_loss_nats(site_losses: Sequence[float | None]) -> float | None:
     """None where a site withheld its loss, or has none that is finite."""
-    losses = [loss for loss in of_sites if loss is not None]
-    return finite_or_none(float(np.mean(losses))) if len(losses) == len(of_sites) else None
+    losses = [loss for loss in site_losses if loss is not None]
+    return finite_or_none(float(np.mean(losses))) if len(losses) == len(site_losses) else None
 
 
-def _aggregate_losses(spec: TaskSpec, answers: Sequence[FetchedReply]) -> Outcome:
-    names = sorted(answers[0].sums)
-    totals = {name: StratumSums.total([answer.sums[name] for answer in answers]) for name in names}
-    least = spec.data.min_stratum_records
+def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcome:
+    names = sorted(replies[0].sums)
+    totals = {name: StratumSums.total([response.sums[name] for response in replies]) for name in names}
+    min_records = spec.data.min_stratum_records
     return Outcome(
         records=totals[PARENT].records,
-        strata=totals[PARENT].count_strata(least),
-        losses_nats={name: finite_or_none(total.loss_nats(least)) for name, total in totals.items()},
+        strata=totals[PARENT].count_strata(min_records),
+        losses_nats={name: finite_or_none(total.loss_nats(min_records)) for name, total in totals.items()},
     )

@@ -39,15 +39,15 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             adapters={},
         )
         # The hospital's own people ask, and so the hours do not count.
-        guard = PolicyEnforcer(
+        enforcer = PolicyEnforcer(
             build_job_context(site, assignment), site.policy_file, site.state_folder, ignore_hours=True
         )
         try:
-            encoded = check_records(site, assignment, guard)
+            encoded = check_records(site, assignment, enforcer)
         except ModelNotFoundError:
             at = " --at FOLDER" if spec.base_model.source.kind == "folder" else ""
-            words = f"{spec.base_model.source} is not in {site.model_cache}"
-            yield failed("base model", f"{words}: run `collegium hospital fetch-model{at}`")
+            problem = f"{spec.base_model.source} is not in {site.model_cache}"
+            yield failed("base model", f"{problem}: run `collegium hospital fetch-model{at}`")
             return
         except PolicyRefusalError as error:
             yield failed(work, f"{error.detail} (rule {error.rule.value} of {site.policy_file})")
@@ -58,16 +58,16 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
     if len(examples) < len(JOB_KIND_LABELS):
         return
-    least = spec.data.min_stratum_records
-    if max(Counter(each.stratum for each in examples["evaluate"]).values()) < least:
+    min_stratum_records = spec.data.min_stratum_records
+    if max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records:
         yield note(
             "voting",
-            f"no stratum has {least} held-out records here; the network can vote only if its hospitals "
+            f"no stratum has {min_stratum_records} held-out records here; the network can vote only if its hospitals "
             "together have so many in one",
         )
-    if len(examples["evaluate"]) < (min_records := guard.min_group_records()):
+    if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
-    guard.limit_gpu()
+    enforcer.limit_gpu()
     try:
         yield ok("trial round", _run_trial_round(site, spec, examples["train"], examples["evaluate"]))
     except (MemoryError, RuntimeError) as error:
@@ -77,24 +77,24 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
 
 
 def _run_trial_round(
-    site: SiteFile, spec: TaskSpec, to_learn: "Sequence[Example]", to_measure: "Sequence[Example]"
+    site: SiteFile, spec: TaskSpec, train_examples: "Sequence[Example]", heldout_examples: "Sequence[Example]"
 ) -> str:
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.learner import Learner
 
     training = spec.training
-    at_once = min(training.micro_batch_size or training.batch_size, training.batch_size)
-    one_step = training.model_copy(update={"steps": 1, "batch_size": at_once})
+    batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
     folder = model_cache.find(spec.base_model, site.model_cache)
     encoder = Encoder(load_tokenizer(folder), spec.data)
     limit_to_free_memory()
     learner = Learner(folder, spec.model_copy(update={"training": one_step}), encoder, site.threads)
     # The hospital does not have the task's first adapter; its numbers change neither time nor memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
-    learner.evaluate({"parent": parent}, to_measure[:at_once], lambda _done, _total: None)
+    learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
     if training.trainer != BUILTIN_TRAINER:
         return f"the base model measures; the trainer {training.trainer} is installed, and was not tried"
-    learner.train(parent, to_learn[:at_once], "doctor", 1, lambda _done, _total: None)
+    learner.train(parent, train_examples[:batch_size], "doctor", 1, lambda _done, _total: None)
     return "the base model trains a step and measures"
 
 

@@ -323,18 +323,18 @@ def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
         raise JobFailedError("the rule of a refusal is none of this version") from error
 
 
-def encode_heartbeat(news: SiteHeartbeat) -> Meta:
+def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
     """What a site says of itself, to go with the metadata of an answer."""
-    return {_HEARTBEAT: news.model_dump_json(exclude_defaults=True)}
+    return {_HEARTBEAT: heartbeat.model_dump_json(exclude_defaults=True)}
 
 
 def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
     """What an answer tells of its site. News that make no sense are not heard: no job fails of them."""
     try:
-        said = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
+        reported = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):
-        said = SiteHeartbeat(name=site)
-    return said.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
+        reported = SiteHeartbeat(name=site)
+    return reported.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
 
 
 def _decode_site_issue(meta: Mapping[str, Any]) -> Ailment | None:

@@ -26,7 +26,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
 
     def __init__(self) -> None:
         super().__init__()
-        self._wires: list[CellTransport] = []
+        self._transports: list[CellTransport] = []
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
         """Say which process works for the site, as soon as it does; offer nothing any more at the end."""
@@ -34,8 +34,8 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
             site = load_site_file(fl_ctx.get_identity_name())
             site.process_file.write_text(str(os.getpid()))
         elif event_type == EventType.END_RUN:
-            for wire in self._wires:
-                wire.close()
+            for transport in self._transports:
+                transport.close()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
         """The hospital's answer; what goes wrong at the hospital is an answer too."""
@@ -45,10 +45,10 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
             # The words name the hospital's folders, and without its file nothing permits them to leave.
             self.log_error(fl_ctx, str(error))
             return _to_shareable(encode_failure(strip_error_details(error)))
-        wire = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
-        self._wires.append(wire)
+        transport = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
+        self._transports.append(transport)
         return _to_shareable(
-            trainer.handle_assignment(site, FLModelUtils.from_shareable(shareable).meta, wire)
+            trainer.handle_assignment(site, FLModelUtils.from_shareable(shareable).meta, transport)
         )
 
 

@@ -77,7 +77,7 @@ class FetchedReply:
 
 
 def fetch_reply(
-    announced: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, wire: FileTransport
+    meta: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport
 ) -> FetchedReply:
     """The whole answer to a message with this metadata.
 
@@ -88,17 +88,17 @@ def fetch_reply(
         OSError: this server's disk has no room.
     """
     try:
-        if decode_failure(announced) is not None:
-            decode_refusal_rule(announced)
-            return FetchedReply(announced)
-        reply = decode_reply(announced)
+        if decode_failure(meta) is not None:
+            decode_refusal_rule(meta)
+            return FetchedReply(meta)
+        reply = decode_reply(meta)
         if job.kind == "evaluate":
-            return FetchedReply(announced, reply, sums=_validated_sums(reply, job, spec))
+            return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
         if reply.adapter is None:
             raise JobFailedError("there is no adapter in the answer")
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # the adapter's
-        wire.fetch(reply.adapter, file, spec.manifest.file_bytes)
-        return FetchedReply(announced, reply, adapter=StoredAdapter(file, spec.manifest))
+        transport.fetch(reply.adapter, file, spec.manifest.file_bytes)
+        return FetchedReply(meta, reply, adapter=StoredAdapter(file, spec.manifest))
     except (JobFailedError, ProtocolError) as error:
         return FetchedReply(encode_failure(JobFailedError(str(error))))
 
@@ -115,9 +115,9 @@ def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, int
     Raises:
         NotFinite: the mean holds NaN or an infinity.
     """
-    made: Iterator[tuple[str, FloatArray]]
+    tensors: Iterator[tuple[str, FloatArray]]
     if spec.aggregation.space == "factors":
-        made = (mean([{name: adapter[name]} for adapter in adapters]).popitem() for name in sorted(parent))
+        tensors = (mean([{name: adapter[name]} for adapter in adapters]).popitem() for name in sorted(parent))
     else:
-        made = refit(adapters, [1 / len(adapters)] * len(adapters), parent)
-    into.writelines(spec.manifest.pieces_as_made(lambda _: next(made)[1]))
+        tensors = refit(adapters, [1 / len(adapters)] * len(adapters), parent)
+    into.writelines(spec.manifest.pieces_as_made(lambda _: next(tensors)[1]))

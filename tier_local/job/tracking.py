@@ -37,13 +37,13 @@ def log_round_metrics(
     """
     if network.tracking is None or (report.sites == 1 and report.sites_left_out):
         return
-    kind, _, place = network.tracking.partition(":")
+    kind, _, target = network.tracking.partition(":")
     send = _to_mlflow if kind == "mlflow" else _to_tensorboard
     figures = _collect_metrics(report)
 
     def work() -> None:
         try:
-            send(place, network.name, spec, round_number, figures)
+            send(target, network.name, spec, round_number, figures)
         except _TRACKER_ERRORS as error:
             # Without the address, which may hold a password.
             _log.warning("the round's figures did not reach %s: %s", kind, type(error).__name__)

@@ -59,12 +59,14 @@ _log = logging.getLogger(__name__)
 class _ProgressFile:
     """Rewrites a site's progress file, but not more often than someone could look; lets the guard look."""
 
-    def __init__(self, path: Path, stage: Stage, unit: Literal["steps", "records"], guard: Enforcer) -> None:
-        self._path, self._stage, self._unit, self._guard = path, stage, unit, guard
+    def __init__(
+        self, path: Path, stage: Stage, unit: Literal["steps", "records"], enforcer: Enforcer
+    ) -> None:
+        self._path, self._stage, self._unit, self._enforcer = path, stage, unit, enforcer
         self._next_unix_s = 0.0
 
     def __call__(self, done: int, total: int) -> None:
-        self._guard.check_still_permitted()
+        self._enforcer.check_still_permitted()
         if done < total and time.monotonic() < self._next_unix_s:
             return
         self._next_unix_s = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
@@ -74,24 +76,28 @@ class _ProgressFile:
 class _SiteJob:
     """One site at one assignment: its records as examples, and the model.
 
-    ``guard`` has the hospital's policy applied before the records are opened and before anything leaves.
+    ``enforcer`` has the hospital's policy applied before the records are opened and before anything leaves.
     """
 
-    def __init__(self, site: SiteFile, assignment: Assignment, guard: Enforcer, wire: FileTransport) -> None:
-        self._site, self._assignment, self._guard, self._wire = site, assignment, guard, wire
-        self._spec = _admit_task(assignment, guard)
+    def __init__(
+        self, site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
+    ) -> None:
+        self._site, self._assignment, self._enforcer, self._transport = site, assignment, enforcer, transport
+        self._spec = _admit_task(assignment, enforcer)
         self._work_folder = site.progress_file.parent
         self._trainers_folder = self._work_folder / f"trainer-{site.site}"
         # What a trainer left that was killed: it may hold records.
         shutil.rmtree(self._trainers_folder, ignore_errors=True)
         digests = {PARENT: _expected_parent_digest(assignment, self._spec)}
         self._adapters = {
-            name: fetch_adapter(wire, self._spec.manifest, offered, self._work_folder, digests.get(name))
-            for name, offered in assignment.adapters.items()
+            name: fetch_adapter(
+                transport, self._spec.manifest, reference, self._work_folder, digests.get(name)
+            )
+            for name, reference in assignment.adapters.items()
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
         self._encoder = _load_encoder(self._spec, self._model_folder)
-        guard.limit_gpu()
+        enforcer.limit_gpu()
         limit_to_free_memory()
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
         self._learner = self._load_learner(self._encoder) if is_builtin else None
@@ -99,24 +105,24 @@ class _SiteJob:
     def answer(self) -> Reply:
         """The answer to the server's task."""
         parent = self._adapters[PARENT]
-        if self._assignment.kind == "train" and self._guard.withholds_metrics():
+        if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
             answer, records = self._train_or_keep_parent(parent)
         else:
             encoded = self._encode_records()
             records = encoded.records
-            self._guard.begin_work(len(records))
+            self._enforcer.begin_work(len(records))
             if self._assignment.kind == "train":
                 answer = self._train(parent, encoded)
             else:
-                selected = self._guard.select_for_vote(records)
-                answer, records = self._measure(encoded, selected), [records[index] for index in selected]
-        self._guard.log_record_use(records, self._assignment.round_number)
-        return self._reply(self._guard.release_result(parent, answer))
+                selected = self._enforcer.select_for_vote(records)
+                answer, records = self._evaluate(encoded, selected), [records[index] for index in selected]
+        self._enforcer.log_record_use(records, self._assignment.round_number)
+        return self._build_reply(self._enforcer.release_result(parent, answer))
 
     def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
-        return _encode(self._site, self._assignment, self._spec, self._encoder, self._guard, strict=strict)
+        return _encode(self._site, self._assignment, self._spec, self._encoder, self._enforcer, strict=strict)
 
     def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
         """Train, and count every outcome that a record could cause as a zero update; also the records used.
@@ -124,10 +130,10 @@ class _SiteJob:
         An error or a refusal carries no noise, so it would answer the server's question outside of ε.
         """
         # By lines, so that the steps are counted whatever the records say.
-        self._guard.begin_work(count_lines(_records_file(self._site, self._assignment)))
+        self._enforcer.begin_work(count_lines(_records_file(self._site, self._assignment)))
         try:
             encoded = self._encode_records()
-            self._guard.check_record_count(len(encoded.records))
+            self._enforcer.check_record_count(len(encoded.records))
             answer = self._train(parent, encoded)
             assert answer.adapter is not None
             self._spec.manifest.check(answer.adapter)
@@ -141,7 +147,7 @@ class _SiteJob:
             cause = str(to_memory_refusal(error) or redact_error("the work", error))
         else:
             return answer, encoded.records
-        self._guard.log_locally(f"nothing was learnt, and the update is noise alone: {cause}")
+        self._enforcer.log_locally(f"nothing was learnt, and the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
     def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> SiteResult:
@@ -149,27 +155,27 @@ class _SiteJob:
 
         trainer = self._spec.training.trainer
         seed = batch_seed(self._spec.training.seed, self._site.site, self._assignment.parent_digest)
-        progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._guard)
+        progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._enforcer)
         examples, trained = encoded.examples, None
         if self._learner is None:
-            adapter = self._trained_by_others(trainer, parent, encoded, seed, progress)
+            adapter = self._train_with_plugin(trainer, parent, encoded, seed, progress)
         else:
             trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
             adapter = trained.tensors
             if trained.dropped_examples:
-                self._guard.log_locally(
+                self._enforcer.log_locally(
                     f"{trained.dropped_examples} examples diverged and were left out of steps"
                 )
         batch_size = self._spec.training.batch_size
-        figures = _training_metrics(encoded, trained, batch_size, self._guard.min_group_records())
-        figures["on_gpu"] = int(uses_gpu())
-        words = ", ".join(f"{name} {figure:g}" for name, figure in figures.items())
-        self._guard.log_locally(
-            f"trained by {trainer}, base model in {self._spec.base_model.precision}: {words}"
+        metrics = _training_metrics(encoded, trained, batch_size, self._enforcer.min_group_records())
+        metrics["on_gpu"] = int(uses_gpu())
+        description = ", ".join(f"{name} {value:g}" for name, value in metrics.items())
+        self._enforcer.log_locally(
+            f"trained by {trainer}, base model in {self._spec.base_model.precision}: {description}"
         )
-        return SiteResult(adapter=adapter, figures=figures)
+        return SiteResult(adapter=adapter, metrics=metrics)
 
-    def _trained_by_others(
+    def _train_with_plugin(
         self,
         trainer: str,
         parent: Tensors,
@@ -209,36 +215,36 @@ class _SiteJob:
         limit_to_free_memory()
         return learner
 
-    def _measure(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
+    def _evaluate(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
         assert self._learner is not None
         if not selected:
             # No refusal, so that the network can still vote with its other hospitals.
             empty = StratumSums.zeros(len(strata_of(self._spec.data)))
             return SiteResult(sums=dict.fromkeys(self._adapters, empty))
-        progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._guard)
+        progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._enforcer)
         examples = [encoded.examples[index] for index in selected]
         sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
         return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
 
-    def _reply(self, answer: SiteResult) -> Reply:
+    def _build_reply(self, answer: SiteResult) -> Reply:
         """What may leave, on its way."""
         if answer.adapter is None:
             return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in answer.sums.items()})
         return Reply(
-            adapter=publish_adapter(self._wire, self._spec.manifest, answer.adapter, self._work_folder),
-            records=int(answer.figures.get("records", 0)),
-            records_too_long=int(answer.figures.get("records_too_long", 0)),
-            trained_tokens=int(answer.figures.get("trained_tokens", 0)),
-            on_gpu=bool(answer.figures.get("on_gpu", False)),
-            first_loss_nats=answer.figures.get("first"),
-            last_loss_nats=answer.figures.get("last"),
+            adapter=publish_adapter(self._transport, self._spec.manifest, answer.adapter, self._work_folder),
+            records=int(answer.metrics.get("records", 0)),
+            records_too_long=int(answer.metrics.get("records_too_long", 0)),
+            trained_tokens=int(answer.metrics.get("trained_tokens", 0)),
+            on_gpu=bool(answer.metrics.get("on_gpu", False)),
+            first_loss_nats=answer.metrics.get("first"),
+            last_loss_nats=answer.metrics.get("last"),
         )
 
 
-def _admit_task(assignment: Assignment, guard: Enforcer) -> TaskSpec:
+def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
     """The task, once the hospital's policy permits it and what it trains with is here."""
     spec = TaskSpec.parse(assignment.spec.encode())
-    guard.admit(spec)
+    enforcer.admit(spec)
     if assignment.kind == "train":
         require_installed(spec.training.trainer)
     return spec
@@ -249,10 +255,10 @@ def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | Non
 
     None where the digest covers an outer optimiser's momentum too, which the hospital does not get.
     """
-    is_alone = (
+    has_no_optimizer_state = (
         assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
     )
-    return assignment.parent_digest if is_alone else None
+    return assignment.parent_digest if has_no_optimizer_state else None
 
 
 def _training_metrics(
@@ -293,7 +299,7 @@ def _encode(
     assignment: Assignment,
     spec: TaskSpec,
     encoder: "Encoder",
-    guard: Enforcer,
+    enforcer: Enforcer,
     *,
     strict: bool,
 ) -> "EncodedDataset":
@@ -303,42 +309,42 @@ def _encode(
     """
     reasons: list[str] = []
     on_unusable = None if strict else reasons.append
-    records = guard.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
+    records = enforcer.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
         # The encoder would report that as "too long".
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
-    encoded = encoder.encode(records, guard.check_still_permitted, on_unusable)
+    encoded = encoder.encode(records, enforcer.check_still_permitted, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
-        guard.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+        enforcer.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
     if assignment.kind == "train":
-        encoded = encoded.filter(guard.trainable_mask(encoded.completion_lengths))
+        encoded = encoded.filter(enforcer.trainable_mask(encoded.completion_lengths))
     return encoded
 
 
-def check_records(site: SiteFile, assignment: Assignment, guard: Enforcer) -> "EncodedDataset":
+def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> "EncodedDataset":
     """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
 
     Raises:
         InnerRoundError: Something would keep the site from the work, or a record does not fit the task.
     """
-    spec = _admit_task(assignment, guard)
+    spec = _admit_task(assignment, enforcer)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-    encoded = _encode(site, assignment, spec, encoder, guard, strict=True)
-    guard.check_record_count(len(encoded.examples))
+    encoded = _encode(site, assignment, spec, encoder, enforcer, strict=True)
+    enforcer.check_record_count(len(encoded.examples))
     return encoded
 
 
-def _dry_run(site: SiteFile, assignment: Assignment, guard: Enforcer) -> None:
+def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None:
     """Raise what would keep the site from the work. Counts the lines of the records, and parses none."""
-    spec = _admit_task(assignment, guard)
+    spec = _admit_task(assignment, enforcer)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-    guard.check_record_count(count_lines(_records_file(site, assignment)))
-    guard.log_dry_run()
+    enforcer.check_record_count(count_lines(_records_file(site, assignment)))
+    enforcer.log_dry_run()
 
 
-def handle_assignment(site: SiteFile, task: Mapping[str, Any], wire: FileTransport) -> Meta:
+def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
     """The site's answer to the server's task, both as a message's metadata; a failure is an answer too.
 
     All that it says, of failures too, goes by the hospital's policy.
@@ -348,46 +354,52 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], wire: FileTranspo
     except InvalidInputError as error:
         # Nothing of the hospital's was touched, and this says nothing but that.
         return encode_failure(error)
-    guard = create_enforcer(
+    enforcer = create_enforcer(
         build_job_context(site, assignment),
         site.policy_file,
         site.state_folder,
         is_simulated=site.is_simulated,
     )
-    said = _run_assignment(site, assignment, guard, wire)
-    news = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
+    meta = _run_assignment(site, assignment, enforcer, transport)
+    heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # The summary does not count dry runs, so a mere yes brings no new one.
-    if is_failure(said) or not (assignment.is_precheck or assignment.is_dry_run):
+    if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):
         # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
         with suppress(PolicyRefusalError, ValueError):
-            news = news.model_copy(update={"summary": guard.export_summary(), "keeps_summary": False})
-    return said | encode_heartbeat(news)
+            heartbeat = heartbeat.model_copy(
+                update={"summary": enforcer.export_summary(), "keeps_summary": False}
+            )
+    return meta | encode_heartbeat(heartbeat)
 
 
-def _run_assignment(site: SiteFile, assignment: Assignment, guard: Enforcer, wire: FileTransport) -> Meta:
+def _run_assignment(
+    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
+) -> Meta:
     try:
         if site.state_folder is not None:
             store_offered_task(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
         if assignment.is_dry_run or assignment.is_precheck:
-            _dry_run(site, assignment, guard)
+            _dry_run(site, assignment, enforcer)
             return encode_reply(Reply())
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
-        return encode_reply(_SiteJob(site, assignment, guard, wire).answer())
+        return encode_reply(_SiteJob(site, assignment, enforcer, transport).answer())
     except ProtocolError as error:
-        return encode_failure(guard.redact_error(InvalidInputError(str(error))))
+        return encode_failure(enforcer.redact_error(InvalidInputError(str(error))))
     except InnerRoundError as error:
-        return encode_failure(guard.redact_error(error))
+        return encode_failure(enforcer.redact_error(error))
     except OSError as error:
         # Without the file's name, which is the hospital's.
         reason = error.strerror or type(error).__name__
         return encode_failure(
-            guard.redact_error(JobFailedError(f"a file cannot be read or written: {reason}"))
+            enforcer.redact_error(JobFailedError(f"a file cannot be read or written: {reason}"))
         )
     except Exception as error:  # Libraries raise what they like, and their words may quote a record.
-        places = "".join(traceback.format_tb(error.__traceback__))
-        _log.error("the work failed with %s:\n%s", type(error).__name__, places)
-        return encode_failure(guard.redact_error(to_memory_refusal(error) or redact_error("the work", error)))
+        frames = "".join(traceback.format_tb(error.__traceback__))
+        _log.error("the work failed with %s:\n%s", type(error).__name__, frames)
+        return encode_failure(
+            enforcer.redact_error(to_memory_refusal(error) or redact_error("the work", error))
+        )
 
 
 def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:

@@ -35,7 +35,7 @@ class FileTransport(Protocol):
     def publish(self, file: BinaryIO) -> FileReference:
         """Let others fetch the file, which is this object's from now on, and does not change any more."""
 
-    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
+    def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """Write the file that another process offers.
 
         Raises:
@@ -43,7 +43,9 @@ class FileTransport(Protocol):
         """
 
 
-def publish_adapter(wire: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path) -> FileReference:
+def publish_adapter(
+    transport: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path
+) -> FileReference:
     """Let others fetch the adapter; its canonical file lies in the folder.
 
     Raises:
@@ -53,11 +55,15 @@ def publish_adapter(wire: FileTransport, manifest: Manifest, adapter: Tensors, f
     # Without a name: of a process that is killed nothing stays.
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
     file.writelines(manifest.pieces(adapter))
-    return wire.publish(file)
+    return transport.publish(file)
 
 
 def fetch_adapter(
-    wire: FileTransport, manifest: Manifest, offered: FileReference, folder: Path, digest: str | None = None
+    transport: FileTransport,
+    manifest: Manifest,
+    reference: FileReference,
+    folder: Path,
+    digest: str | None = None,
 ) -> dict[str, FloatArray]:
     """The adapter that another process offers: views of a file in the folder, which takes no memory.
 
@@ -67,7 +73,7 @@ def fetch_adapter(
         OSError: there is no room for it.
     """
     with tempfile.TemporaryFile(dir=folder) as file:
-        wire.fetch(offered, file, manifest.file_bytes)
+        transport.fetch(reference, file, manifest.file_bytes)
         file.flush()
         # The map stays when the file, which has no name, is closed.
         data = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
@@ -77,46 +83,46 @@ def fetch_adapter(
 class CellTransport:
     """A ``FileTransport`` over NVFlare's connections."""
 
-    def __init__(self, cell: Cell, stop: Signal, request_seconds: float) -> None:
-        """``request_seconds``: how long the other may take for one piece; NVFlare asks four times."""
-        self._cell, self._stop, self._request_seconds = cell, stop, request_seconds
-        self._offers: list[tuple[ObjectDownloader, BinaryIO]] = []
+    def __init__(self, cell: Cell, stop: Signal, chunk_timeout_seconds: float) -> None:
+        """``chunk_timeout_seconds``: how long the other may take for one piece; NVFlare asks four times."""
+        self._cell, self._stop, self._chunk_timeout_seconds = cell, stop, chunk_timeout_seconds
+        self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
 
     def publish(self, file: BinaryIO) -> FileReference:
         """As in ``FileTransport``."""
         file.flush()
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
-        self._offers.append((downloads, file))
+        self._published.append((downloads, file))
         return FileReference(
             holder=self._cell.get_fqcn(), reference=downloads.add_object(_ChunkProducer(file))
         )
 
-    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
+    def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """As in ``FileTransport``."""
-        taken = _ChunkConsumer(into, size_bytes)
+        consumer = _ChunkConsumer(into, size_bytes)
         try:
             download_object(
-                from_fqcn=offered.owner_cell,
-                ref_id=offered.reference,
-                per_request_timeout=self._request_seconds,
+                from_fqcn=reference.owner_cell,
+                ref_id=reference.reference,
+                per_request_timeout=self._chunk_timeout_seconds,
                 cell=self._cell,
-                consumer=taken,
+                consumer=consumer,
                 abort_signal=self._stop,
             )
         except (TypeError, ValueError, AssertionError) as error:
             raise JobFailedError("a file did not come: its holder's answer makes no sense") from error
-        if taken.error is None and taken.left_bytes:
-            taken.error = f"{taken.left_bytes} bytes are missing"
-        if taken.error is not None:
-            raise JobFailedError(f"a file did not come: {taken.error}")
+        if consumer.error is None and consumer.remaining_bytes:
+            consumer.error = f"{consumer.remaining_bytes} bytes are missing"
+        if consumer.error is not None:
+            raise JobFailedError(f"a file did not come: {consumer.error}")
         into.flush()
 
     def close(self) -> None:
         """Offer nothing any more."""
-        for downloads, file in self._offers:
+        for downloads, file in self._published:
             downloads.delete_transaction()
             file.close()
-        self._offers.clear()
+        self._published.clear()
 
 
 class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
@@ -131,10 +137,10 @@ class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no typ
         start = state.get(_START, 0) if state else 0
         if type(start) is not int or start < 0:
             return ProduceRC.ERROR, None, {}
-        piece = os.pread(self._file.fileno(), CHUNK_BYTES, start)
-        if not piece:
+        chunk = os.pread(self._file.fileno(), CHUNK_BYTES, start)
+        if not chunk:
             return ProduceRC.EOF, None, {}
-        return ProduceRC.OK, piece, {_START: start + len(piece)}
+        return ProduceRC.OK, chunk, {_START: start + len(chunk)}
 
 
 class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
@@ -145,16 +151,16 @@ class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
 
     def __init__(self, into: BinaryIO, size_bytes: int) -> None:
         super().__init__()
-        self._into, self.left_bytes = into, size_bytes
+        self._into, self.remaining_bytes = into, size_bytes
         self.error: str | None = None
 
     def consume(self, ref_id: str, state: dict[str, Any], data: Any) -> dict[str, Any]:
         """Write one piece."""
         # Whole pieces but for the last: else a holder could send for ever, in pieces of nothing.
-        if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.left_bytes):
+        if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.remaining_bytes):
             raise ValueError("it is not of the size, or not in the pieces, that it should be")
         self._into.write(data)
-        self.left_bytes -= len(data)
+        self.remaining_bytes -= len(data)
         return state
 
     def download_completed(self, ref_id: str) -> None:

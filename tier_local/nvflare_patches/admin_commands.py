@@ -27,21 +27,21 @@ _SIGNATURES = {
 _MAX_SIGNATURE_BYTES = 64 << 10
 
 
-def check_admin_command(order: Any) -> None:
+def check_admin_command(command: Any) -> None:
     """Let an order to this site pass, an admin message of NVFlare's.
 
     Raises:
         Refused: it names a job as none is named here, or brings something else than a job of this package.
     """
-    job = order.get_header(RequestHeader.JOB_ID)
+    job = command.get_header(RequestHeader.JOB_ID)
     if job is not None and not _is_uuid(job):
         raise MessageRefusedError("a job has another name than a number of its own")
-    if order.topic in (TrainingTopic.DEPLOY, TrainingTopic.START_JOB):
-        about = order.get_header(RequestHeader.JOB_META)
+    if command.topic in (TrainingTopic.DEPLOY, TrainingTopic.START_JOB):
+        job_meta = command.get_header(RequestHeader.JOB_META)
         # In the one folder NVFlare puts the job, in the other it has Python look for modules.
-        if job is None or not isinstance(about, dict) or about.get(JobMetaKey.JOB_ID.value) != job:
+        if job is None or not isinstance(job_meta, dict) or job_meta.get(JobMetaKey.JOB_ID.value) != job:
             raise MessageRefusedError("a job goes by two names")
-    if order.topic == TrainingTopic.DEPLOY and not _is_expected_job(order.body):
+    if command.topic == TrainingTopic.DEPLOY and not _is_expected_job(command.body):
         raise MessageRefusedError("a job brings something else than this version's configuration")
 
 

@@ -74,7 +74,7 @@ _log = logging.getLogger(__name__)
 def apply_patches(kit: Kit) -> None:
     """Judge from now on all that comes to the cells of this process, which works for the kit's holder."""
     names = FederationNames(own=kit.name, server=kit.server_name)
-    intake, unread = (
+    inbound, pending = (
         InboundLimiter(_UNTRUSTED_PARTIES[kit.role]),
         PendingRequestLimiter(_UNTRUSTED_PARTIES[kit.role]),
     )
@@ -92,21 +92,21 @@ def apply_patches(kit: Kit) -> None:
             if connection is None or isinstance(connection, NullConnection):
                 super().process_message(endpoint, connection, app_id, message)
                 return
-            holder = connection.get_conn_properties().get(DriverParams.PEER_CN.value)
+            peer_name = connection.get_conn_properties().get(DriverParams.PEER_CN.value)
             try:
-                check_message(names, self.get_fqcn(), endpoint.name, holder, message)
+                check_message(names, self.get_fqcn(), endpoint.name, peer_name, message)
                 _check_reply_sender(self, message)
                 if message.get_header(MessageHeaderKey.DESTINATION) == self.get_fqcn():
-                    unread.admit(message)
-                intake.admit(message)
+                    pending.admit(message)
+                inbound.admit(message)
             # The others: what a header holds is of no type that it should be.
             except (MessageRefusedError, AttributeError, TypeError, ValueError) as refusal:
-                _log_once(holder, message, refusal)
+                _log_once(peer_name, message, refusal)
                 with contextlib.suppress(CommError):
                     _send_refusal(self, endpoint, message)
                 return
             super().process_message(endpoint, connection, app_id, message)
-            intake.settle(message)
+            inbound.settle(message)
 
         def _try_find_ep(self, target: str, message: Message) -> Any:
             """NVFlare's next cell on the way, but none between a job and its own site.
@@ -114,32 +114,34 @@ def apply_patches(kit: Kit) -> None:
             A job that starts may reach the server first. What it says to its site would go round by there,
             to be read on the way, and refused at its end.
             """
-            way = super()._try_find_ep(target, message)
+            next_hop = super()._try_find_ep(target, message)
             is_to_parent = target == self.get_fqcn().rpartition(".")[0]
-            return None if is_to_parent and way is not None and way.name != target else way
+            return None if is_to_parent and next_hop is not None and next_hop.name != target else next_hop
 
         def register_request_cb(
             self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
         ) -> None:
             if not is_listed(channel, topic):
                 _log.warning("not judged: NVFlare answers %s:%s, which will be refused", channel, topic)
-            answer = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
-            super().register_request_cb(channel, topic, answer, *args, **kwargs)
+            reply = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
+            super().register_request_cb(channel, topic, reply, *args, **kwargs)
 
-        def sanitize_admin_reply(self, answer: Message) -> None:
+        def sanitize_admin_reply(self, reply: Message) -> None:
             """Make nonsense silence, and remember who cannot: NVFlare would give up the job for all."""
-            said, answer.payload = answer.payload, None
+            admin_reply, reply.payload = reply.payload, None
             # Whoever writes a message can leave out what all have.
-            if not isinstance(said, AdminMessage) or not isinstance(vars(said).get("headers"), dict):
+            if not isinstance(admin_reply, AdminMessage) or not isinstance(
+                vars(admin_reply).get("headers"), dict
+            ):
                 return
-            body = vars(said).get("body")
+            body = vars(admin_reply).get("body")
             if str(body).startswith(ERROR_MSG_PREFIX):
                 # The mark of a job that cannot start; the scheduler looks at it in NVFlare's stead.
-                self.failed_site_cells.add(answer.get_header(MessageHeaderKey.ORIGIN))
-            if said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
+                self.failed_site_cells.add(reply.get_header(MessageHeaderKey.ORIGIN))
+            if admin_reply.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
                 # It is kept with the job, which NVFlare reads each second.
                 body = str(body)[:_MAX_REASON_CHARACTERS]
-            said.body, answer.payload = body, said
+            admin_reply.body, reply.payload = body, admin_reply
 
     escape_log_records()
     cell_module.CoreCell = FilteredCell
@@ -155,8 +157,8 @@ def apply_patches(kit: Kit) -> None:
     )
     socket_conn.MAX_FRAME_SIZE = MAX_FRAME_BYTES
     ConnManager.process_frame = process_frame_with_limit
-    TxTask.remove_task = lambda sent: unread.forget_stream(sent)
-    cell_module.Adapter.call = lambda adapter, *coming, **more: unread.read(adapter, *coming, **more)
+    TxTask.remove_task = lambda sent: pending.forget_stream(sent)
+    cell_module.Adapter.call = lambda adapter, *coming, **more: pending.read(adapter, *coming, **more)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.server.client_manager import ClientManager
 
@@ -184,65 +186,65 @@ def _set_minimal_client_props(client: Any, fqcn: str, _context: Any) -> None:
 def _check_reply_sender(cell: Any, message: Message) -> None:
     """An answer in pieces is for whoever knows the question's number; it must be from who was asked, too."""
     header = message.get_header
-    questions = cell.fobs_ctx[FOBSContextKey.CELL].requests_dict
-    question = questions.get(header(StreamHeaderKey.STREAM_REQ_ID))
-    said_of = header(MessageHeaderKey.ORIGIN)
+    requests = cell.fobs_ctx[FOBSContextKey.CELL].requests_dict
+    request = requests.get(header(StreamHeaderKey.STREAM_REQ_ID))
+    replier = header(MessageHeaderKey.ORIGIN)
     if header(MessageHeaderKey.TOPIC) == STREAM_ERROR:
         # Whoever is on the way says that the question did not arrive; the gate has judged that.
-        said_of = header(StreamHeaderKey.FAILED_DESTINATION, said_of)
-    if question is not None and question.target != said_of:
-        raise MessageRefusedError(f"{question.target} was asked")
-    is_answer = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (
+        replier = header(StreamHeaderKey.FAILED_DESTINATION, replier)
+    if request is not None and request.target != replier:
+        raise MessageRefusedError(f"{request.target} was asked")
+    is_reply = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (
         STREAM_DATA,
         REPLY_CHANNEL,
     )
-    if not is_answer or header(MessageHeaderKey.DESTINATION) != cell.get_fqcn():
+    if not is_reply or header(MessageHeaderKey.DESTINATION) != cell.get_fqcn():
         return
     # Of each answer NVFlare keeps a thread for an hour, if its sender says so.
     stream = header(StreamHeaderKey.STREAM_ID)
-    if question is None or vars(question).setdefault("stream", stream) != stream:
+    if request is None or vars(request).setdefault("stream", stream) != stream:
         raise MessageRefusedError("nobody waits for this answer")
 
 
-def _sanitize_audit_fields(note: Callable[..., str]) -> Callable[..., str]:
+def _sanitize_audit_fields(add_event: Callable[..., str]) -> Callable[..., str]:
     """NVFlare's entry in its audit log: one line, whatever the words that others chose."""
 
-    @functools.wraps(note)
-    def noted(auditor: Any, *words: Any, **named: Any) -> str:
-        short = {name: shown(str(word or "")) for name, word in named.items()}
-        return note(auditor, *(shown(str(word or "")) for word in words), **short)
+    @functools.wraps(add_event)
+    def wrapper(auditor: Any, *args: Any, **kwargs: Any) -> str:
+        short = {name: shown(str(field or "")) for name, field in kwargs.items()}
+        return add_event(auditor, *(shown(str(field or "")) for field in args), **short)
 
-    return noted
+    return wrapper
 
 
-def _filter_admin_commands(take: Callable[..., Any]) -> Callable[..., Any]:
+def _filter_admin_commands(callback: Callable[..., Any]) -> Callable[..., Any]:
     """The site's answer to orders, if the table has them."""
 
-    @functools.wraps(take)
-    def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
-        order = getattr(request.payload, "topic", None)
-        if not is_admin_command_allowed(request.get_header(MessageHeaderKey.ORIGIN), str(order)):
-            _log.warning("refused: the order %.80r", order)
+    @functools.wraps(callback)
+    def filtered(request: Message, *args: Any, **kwargs: Any) -> Any:
+        command = getattr(request.payload, "topic", None)
+        if not is_admin_command_allowed(request.get_header(MessageHeaderKey.ORIGIN), str(command)):
+            _log.warning("refused: the order %.80r", command)
             return make_reply(ReturnCode.UNAUTHENTICATED, error="this order is not taken here")
         try:
             check_admin_command(request.payload)
         except MessageRefusedError as refusal:
-            _log.warning("refused: %s of %.80r", refusal, order)
+            _log.warning("refused: %s of %.80r", refusal, command)
             return new_cell_message({}, error_reply(str(refusal)))
-        return _redact_admin_error(take(request, *args, **kwargs))
+        return _redact_admin_error(callback(request, *args, **kwargs))
 
-    return judged
+    return filtered
 
 
-def _redact_admin_error(answer: Any) -> Any:
+def _redact_admin_error(reply: Any) -> Any:
     """NVFlare's answer to an order, without what it says of an error: that names the hospital's folders."""
-    said = getattr(answer, "payload", None)
-    if isinstance(said, AdminMessage):
-        mark = f"{ERROR_MSG_PREFIX}: " if str(said.body).startswith(ERROR_MSG_PREFIX) else ""
-        if mark or said.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
-            _log.warning("an order failed: %s", shortened(printable(str(said.body))))
-            said.body = f"{mark}the site's own log says why"
-    return answer
+    admin_reply = getattr(reply, "payload", None)
+    if isinstance(admin_reply, AdminMessage):
+        mark = f"{ERROR_MSG_PREFIX}: " if str(admin_reply.body).startswith(ERROR_MSG_PREFIX) else ""
+        if mark or admin_reply.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
+            _log.warning("an order failed: %s", shortened(printable(str(admin_reply.body))))
+            admin_reply.body = f"{mark}the site's own log says why"
+    return reply
 
 
 _original_register_request_cb = Cell._register_request_cb
@@ -258,12 +260,12 @@ def _register_filtered_callback(
     )
 
 
-def _filter_job_requests(take: Callable[..., Any]) -> Callable[..., Any]:
+def _filter_job_requests(callback: Callable[..., Any]) -> Callable[..., Any]:
     """The server's answer to a site's process of a job, if it speaks for itself and makes sense."""
     from tier_local.nvflare_patches.job_requests import check_job_request
 
-    @functools.wraps(take)
-    def judged(request: Message, *args: Any, **kwargs: Any) -> Any:
+    @functools.wraps(callback)
+    def filtered(request: Message, *args: Any, **kwargs: Any) -> Any:
         site = get_job_site(request.get_header(MessageHeaderKey.ORIGIN))
         try:
             if site is not None:
@@ -271,9 +273,9 @@ def _filter_job_requests(take: Callable[..., Any]) -> Callable[..., Any]:
         except (MessageRefusedError, AttributeError, TypeError, ValueError) as refusal:
             _log_once(site, request, refusal)
             return make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
-        return take(request, *args, **kwargs)
+        return callback(request, *args, **kwargs)
 
-    return judged
+    return filtered
 
 
 def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
@@ -281,8 +283,8 @@ def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
     header = message.get_header
     if header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ or not header(MessageHeaderKey.REPLY_EXPECTED):
         return
-    answer = make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
-    answer.add_headers(
+    reply = make_reply(ReturnCode.UNAUTHENTICATED, error="refused")
+    reply.add_headers(
         {
             MessageHeaderKey.ORIGINAL_HEADERS: message.headers,
             MessageHeaderKey.FROM_CELL: cell.get_fqcn(),
@@ -296,23 +298,23 @@ def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
             MessageHeaderKey.RETURN_REASON: ReturnReason.INTERCEPT,
         }
     )
-    cell.communicator.send(endpoint, CoreCell.APP_ID, answer)
+    cell.communicator.send(endpoint, CoreCell.APP_ID, reply)
 
 
 _logged: set[tuple[str, ...]] = set()
 
 
-def _log_once(holder: str | None, message: Message, refusal: Exception) -> None:
+def _log_once(peer_name: str | None, message: Message, refusal: Exception) -> None:
     """Say it the first time; whoever is refused could fill the disk otherwise."""
     header = message.get_header
     kind = tuple(
         str(value)[:80]
         for value in (
-            holder,
+            peer_name,
             *map(header, (MessageHeaderKey.CHANNEL, MessageHeaderKey.TOPIC, MessageHeaderKey.MSG_TYPE)),
             *map(header, (StreamHeaderKey.CHANNEL, StreamHeaderKey.TOPIC, MessageHeaderKey.DESTINATION)),
         )
     )
     if kind not in _logged and len(_logged) < _MAX_KINDS_LOGGED:
         _logged.add(kind)
-        _log.warning("refused from %s: %.200s", str(holder)[:80], refusal)
+        _log.warning("refused from %s: %.200s", str(peer_name)[:80], refusal)

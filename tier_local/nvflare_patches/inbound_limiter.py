@@ -54,29 +54,29 @@ _Key = tuple[str, object]
 class InboundLimiter:
     """The messages of others that have not come whole to this process."""
 
-    def __init__(self, others: Collection[Party]) -> None:
-        self._others = others
+    def __init__(self, untrusted: Collection[Party]) -> None:
+        self._untrusted = untrusted
         self._lock = threading.Lock()
         self._sizes_bytes: defaultdict[str, dict[_Key, int]] = defaultdict(dict)
 
-    def admit(self, piece: Message) -> None:
+    def admit(self, chunk: Message) -> None:
         """Look at a piece of a message before NVFlare keeps it.
 
         Raises:
             Refused: it is of too large a message, or of one too many.
         """
-        site = get_chunk_sender(piece, self._others)
+        site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
-            if len(piece.payload or b"") > MAX_UNCHUNKED_BYTES and is_from(piece, self._others):
+            if len(chunk.payload or b"") > MAX_UNCHUNKED_BYTES and is_from(chunk, self._untrusted):
                 raise MessageRefusedError("it is too large to come at once")
             return
-        channel = piece.get_header(StreamHeaderKey.CHANNEL)
+        channel = chunk.get_header(StreamHeaderKey.CHANNEL)
         if channel != REPLY_CHANNEL and (
             # NVFlare would say of each that nobody listens, or keep a thread for its sender's second tries.
-            channel in CHANNELS_TO_EXCLUDE or piece.get_header(StreamHeaderKey.RELIABLE)
+            channel in CHANNELS_TO_EXCLUDE or chunk.get_header(StreamHeaderKey.RELIABLE)
         ):
             raise MessageRefusedError(f"{channel} does not come in such pieces")
-        key = _stream_key(piece)
+        key = _stream_key(chunk)
         with self._lock:
             sizes_bytes = self._sizes_bytes[site]
             if key not in sizes_bytes and len(sizes_bytes) >= MAX_MESSAGES:
@@ -84,21 +84,21 @@ class InboundLimiter:
                     del sizes_bytes[known]
                 if len(sizes_bytes) >= MAX_MESSAGES:
                     raise MessageRefusedError(f"{site} has begun {MAX_MESSAGES} messages and ended none")
-            size_bytes = sizes_bytes.get(key, 0) + len(piece.payload or b"")
+            size_bytes = sizes_bytes.get(key, 0) + len(chunk.payload or b"")
             # NVFlare takes as much memory as the first piece says that the message will have.
-            if max(size_bytes, piece.get_header(StreamHeaderKey.SIZE) or 0) > MAX_MESSAGE_BYTES:
+            if max(size_bytes, chunk.get_header(StreamHeaderKey.SIZE) or 0) > MAX_MESSAGE_BYTES:
                 raise MessageRefusedError(f"a message of {site} has more than {MAX_MESSAGE_BYTES} bytes")
             sizes_bytes[key] = size_bytes
 
-    def settle(self, piece: Message) -> None:
+    def settle(self, chunk: Message) -> None:
         """Note what NVFlare made of a piece that was admitted."""
-        site = get_chunk_sender(piece, self._others)
+        site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
             return
-        key = _stream_key(piece)
+        key = _stream_key(chunk)
         with self._lock:
             if _is_in_flight(key):
-                self._sizes_bytes[site].setdefault(key, len(piece.payload or b""))
+                self._sizes_bytes[site].setdefault(key, len(chunk.payload or b""))
             else:
                 self._sizes_bytes[site].pop(key, None)
 
@@ -111,53 +111,53 @@ class PendingRequestLimiter:
     would have all of that in this process's memory.
     """
 
-    def __init__(self, others: Collection[Party]) -> None:
-        self._others = others
+    def __init__(self, untrusted: Collection[Party]) -> None:
+        self._untrusted = untrusted
         self._lock = threading.Lock()
-        self._questions: defaultdict[str, list[tuple[str, float]]] = defaultdict(list)
+        self._pending: defaultdict[str, list[tuple[str, float]]] = defaultdict(list)
         """By their sender: what they wait for, and until when; "" waits for no answer."""
         self._read, self._forget_stream = Adapter.call, TxTask.remove_task
 
-    def admit(self, piece: Message) -> None:
+    def admit(self, chunk: Message) -> None:
         """Look at a piece of a message to this process.
 
         Raises:
             Refused: it is of one too many.
         """
-        is_answer = piece.get_header(StreamHeaderKey.CHANNEL) == REPLY_CHANNEL
+        is_reply = chunk.get_header(StreamHeaderKey.CHANNEL) == REPLY_CHANNEL
         # With this piece NVFlare begins to read, each time that it comes.
-        if is_answer or piece.get_header(StreamHeaderKey.SEQUENCE) != 0:
+        if is_reply or chunk.get_header(StreamHeaderKey.SEQUENCE) != 0:
             return
-        if get_chunk_sender(piece, self._others) is None:
+        if get_chunk_sender(chunk, self._untrusted) is None:
             return
-        sender, now_s = piece.get_header(MessageHeaderKey.ORIGIN), time.monotonic()
+        sender, now_s = chunk.get_header(MessageHeaderKey.ORIGIN), time.monotonic()
         with self._lock:
-            questions = self._questions[sender]
-            questions[:] = [question for question in questions if question[1] > now_s]
-            if len(questions) >= MAX_PENDING_REQUESTS:
+            pending = self._pending[sender]
+            pending[:] = [request_id for request_id in pending if request_id[1] > now_s]
+            if len(pending) >= MAX_PENDING_REQUESTS:
                 raise MessageRefusedError(f"{sender} sends on, and does not say that answers came")
-            questions.append((_request_id(piece.headers), now_s + PENDING_REQUEST_SECONDS))
+            pending.append((_request_id(chunk.headers), now_s + PENDING_REQUEST_SECONDS))
 
-    def read(self, adapter: Any, coming: Any, *more: Any, **named: Any) -> None:
+    def read(self, adapter: Any, incoming: Any, *args: Any, **kwargs: Any) -> None:
         """NVFlare's ``Adapter.call``, which waits for the rest of a message, reads it and has it answered."""
         try:
-            self._read(adapter, coming, *more, **named)
+            self._read(adapter, incoming, *args, **kwargs)
         finally:
-            if not _request_id(coming.headers):
-                self._end(coming.headers.get(MessageHeaderKey.ORIGIN), "")
+            if not _request_id(incoming.headers):
+                self._remove(incoming.headers.get(MessageHeaderKey.ORIGIN), "")
 
     def forget_stream(self, sent: Any) -> None:
         """NVFlare's ``TxTask.remove_task``: what was sent has come, or is given up."""
         self._forget_stream(sent)
-        if question := _request_id(sent.headers or {}):
-            self._end(sent.target, question)
+        if request_id := _request_id(sent.headers or {}):
+            self._remove(sent.target, request_id)
 
-    def _end(self, sender: str, question: str) -> None:
+    def _remove(self, sender: str, request_id: str) -> None:
         with self._lock:
-            questions = self._questions.get(sender, [])
-            for known in questions:
-                if known[0] == question:
-                    questions.remove(known)
+            pending = self._pending.get(sender, [])
+            for known in pending:
+                if known[0] == request_id:
+                    pending.remove(known)
                     return
 
 
@@ -165,8 +165,8 @@ def _request_id(headers: Mapping[str, Any]) -> str:
     return str(headers.get(StreamHeaderKey.STREAM_REQ_ID) or "")
 
 
-def _stream_key(piece: Message) -> _Key:
-    return piece.get_header(MessageHeaderKey.ORIGIN), piece.get_header(StreamHeaderKey.STREAM_ID)
+def _stream_key(chunk: Message) -> _Key:
+    return chunk.get_header(MessageHeaderKey.ORIGIN), chunk.get_header(StreamHeaderKey.STREAM_ID)
 
 
 def _is_in_flight(key: _Key) -> bool:
@@ -182,16 +182,16 @@ def process_frame_with_limit(manager: Any, connection: Any, frame: bytes) -> Non
     """
     if manager.stopped:
         return
-    places = _frame_slots(manager, connection)
+    slots = _frame_slots(manager, connection)
     # Not for ever: what a frame's work waits for may come behind it.
-    has_place = places.acquire(timeout=FRAME_SLOT_TIMEOUT_SECONDS)
+    has_slot = slots.acquire(timeout=FRAME_SLOT_TIMEOUT_SECONDS)
 
     def process() -> None:
         try:
             manager.process_frame_task(connection, frame)
         finally:
-            if has_place:
-                places.release()
+            if has_slot:
+                slots.release()
 
     # It is raised when the process is about to end.
     with contextlib.suppress(RuntimeError):
@@ -202,11 +202,11 @@ def _frame_slots(manager: Any, connection: Any) -> threading.BoundedSemaphore:
     """Those of a site's connections together; each of the server's own processes has its own."""
     known = connection.sfm_endpoint
     site = FQCN.split(known.endpoint.name)[0] if known else FQCN.ROOT_SERVER
-    holder = vars(connection if site == FQCN.ROOT_SERVER else manager)
-    places: threading.BoundedSemaphore = holder.setdefault(
+    owner = vars(connection if site == FQCN.ROOT_SERVER else manager)
+    slots: threading.BoundedSemaphore = owner.setdefault(
         f"places of {site}", threading.BoundedSemaphore(MAX_FRAMES)
     )
-    return places
+    return slots
 
 
 def disable_statistics() -> None:
@@ -230,8 +230,8 @@ def restrict_handshakes() -> None:
             raise CommError(CommError.BAD_DATA, "a connection says more than its name")
         return _get_dict_payload(prefix, frame)
 
-    def update_endpoint(manager: Any, connection: Any, said: dict[str, Any]) -> None:
-        name = said.get(HandshakeKeys.ENDPOINT_NAME)
+    def update_endpoint(manager: Any, connection: Any, handshake: dict[str, Any]) -> None:
+        name = handshake.get(HandshakeKeys.ENDPOINT_NAME)
         if not isinstance(name, str) or len(name) > MAX_NAME_CHARACTERS:
             raise CommError(CommError.BAD_DATA, "a connection says no name")
         with names:

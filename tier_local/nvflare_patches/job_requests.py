@@ -27,17 +27,17 @@ def check_job_request(site: str, channel: str, request: Any) -> None:
     if not isinstance(request, Shareable):
         raise MessageRefusedError(f"{site} does not send what NVFlare sends")
     if channel == CellChannel.AUX_COMMUNICATION:
-        said = request.get_peer_props()
+        peer_props = request.get_peer_props()
     else:
-        said = request.get_peer_context().get_all_public_props()
-    if said.get(ReservedKey.IDENTITY_NAME) != site:
+        peer_props = request.get_peer_context().get_all_public_props()
+    if peer_props.get(ReservedKey.IDENTITY_NAME) != site:
         raise MessageRefusedError(f"{site} speaks for another")
-    for word in (
+    for field in (
         request.get_header(ReservedHeaderKey.AUDIT_EVENT_ID, ""),
         request.get_header(FLContextKey.TASK_NAME, ""),
         request.get_cookie(FLContextKey.TASK_ID, ""),
     ):
-        if not isinstance(word, str) or len(word) > _MAX_FIELD_CHARACTERS or not word.isprintable():
+        if not isinstance(field, str) or len(field) > _MAX_FIELD_CHARACTERS or not field.isprintable():
             raise MessageRefusedError(f"{site} does not name a task")
     if request.get_return_code() in ServerRunner.ABORT_RETURN_CODES:
         request.set_return_code(ReturnCode.EXECUTION_EXCEPTION)

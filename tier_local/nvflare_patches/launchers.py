@@ -49,7 +49,7 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
 
 
 def _build_command(
-    command_of: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str
+    get_command: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str
 ) -> str:
     """NVFlare's own command, with another module in it. It is split as a shell would, so paths are quoted."""
     arguments = fl_ctx.get_prop(FLContextKey.JOB_PROCESS_ARGS)
@@ -57,4 +57,4 @@ def _build_command(
     for name in arguments.keys() & _PATHS:
         option, path = arguments[name]
         arguments[name] = (option, shlex.quote(path))
-    return shlex.quote(sys.executable) + command_of(job_meta, fl_ctx).removeprefix(sys.executable)
+    return shlex.quote(sys.executable) + get_command(job_meta, fl_ctx).removeprefix(sys.executable)

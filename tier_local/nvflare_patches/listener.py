@@ -44,24 +44,24 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Serve a connection to its end, in a thread of its own."""
-        with self._place(None, MAX_HANDSHAKES, request):
+        with self._slot(None, MAX_HANDSHAKES, request):
             request.settimeout(HANDSHAKE_SECONDS)
             try:
                 request.do_handshake()
             except OSError:
                 return
             request.settimeout(None)
-        holder = get_certificate_common_name(request.getpeercert())
-        with self._place(holder, MAX_CONNECTIONS, request):
+        peer_name = get_certificate_common_name(request.getpeercert())
+        with self._slot(peer_name, MAX_CONNECTIONS, request):
             super().finish_request(request, client_address)
 
     @contextlib.contextmanager
-    def _place(self, holder: str | None, most: int, connection: socket.socket) -> Iterator[None]:
+    def _slot(self, peer_name: str | None, limit: int, connection: socket.socket) -> Iterator[None]:
         """A place among the holder's connections, whose oldest ends when there are too many."""
         with self._lock:
-            self._open[connection] = holder
-            own = [each for each, of in self._open.items() if of == holder]
-            if len(own) > most:
+            self._open[connection] = peer_name
+            own = [each for each, name in self._open.items() if name == peer_name]
+            if len(own) > limit:
                 del self._open[own[0]]
                 _shut_down(own[0])
         try:
@@ -88,14 +88,14 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
     server: ClassVar[str | None] = None
     """Whose certificate the server's own processes have, one for each job."""
     _lock = threading.Lock()
-    _unread_bytes: ClassVar[Counter[str]] = Counter()
+    _queued_bytes: ClassVar[Counter[str]] = Counter()
 
-    def __init__(self, *args: Any, **more: Any) -> None:
-        super().__init__(*args, **more)
-        self._holder = str(self.get_conn_properties().get(DriverParams.PEER_CN.value))
-        if self._holder == self.server:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._peer_name = str(self.get_conn_properties().get(DriverParams.PEER_CN.value))
+        if self._peer_name == self.server:
             # By itself: hospitals decide what one of them gets to read, and another job has no part in that.
-            self._unread_bytes = Counter[str]()  # type: ignore[misc] # in place of the one for all
+            self._queued_bytes = Counter[str]()  # type: ignore[misc] # in place of the one for all
         self._frames = SimpleQueue[Any]()
         self._writer = threading.Thread(target=self._write, name="write-frames", daemon=True)
         self._writer.start()
@@ -109,13 +109,13 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         with self._lock:
             if self.closing:
                 return
-            is_too_much = self._unread_bytes[self._holder] + len(frame) > MAX_QUEUED_BYTES
-            if not is_too_much:
-                self._unread_bytes[self._holder] += len(frame)
+            is_over_limit = self._queued_bytes[self._peer_name] + len(frame) > MAX_QUEUED_BYTES
+            if not is_over_limit:
+                self._queued_bytes[self._peer_name] += len(frame)
                 self._frames.put(frame)
-        if is_too_much:
+        if is_over_limit:
             self.close()
-            raise CommError(CommError.TIMEOUT, f"{self._holder} does not read what it is sent")
+            raise CommError(CommError.TIMEOUT, f"{self._peer_name} does not read what it is sent")
 
     def read_loop(self) -> None:
         """Take in what comes until the connection ends; nobody uses it any more then."""
@@ -141,4 +141,4 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
                 self.close()
             finally:
                 with self._lock:
-                    self._unread_bytes[self._holder] -= len(frame)
+                    self._queued_bytes[self._peer_name] -= len(frame)

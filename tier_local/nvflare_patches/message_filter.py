@@ -57,7 +57,7 @@ class _Cell:
     job: str | None = None
 
     @classmethod
-    def named(cls, name: object) -> "_Cell":
+    def parse(cls, name: object) -> "_Cell":
         root, *jobs = str(name or "").split(".")
         if not root or len(jobs) > 1 or "" in jobs:
             raise MessageRefusedError(f"{name!r} is the name of no cell here")
@@ -68,15 +68,15 @@ class _Cell:
             return cls(root, Party.SERVER_JOB if job else Party.SERVER, job)
         return cls(root, Party.SITE_JOB if job else Party.SITE, job)
 
-    def is_of(self, holder: str, names: FederationNames) -> bool:
+    def belongs_to(self, peer_name: str, names: FederationNames) -> bool:
         """Whether the holder of a certificate may speak for this cell."""
         if self.party is Party.NODE:
-            return NODE_NAME_MARKER in holder
-        return holder == (names.server if self.name == _SERVER else self.name)
+            return NODE_NAME_MARKER in peer_name
+        return peer_name == (names.server if self.name == _SERVER else self.name)
 
 
 def check_message(
-    names: FederationNames, receiver: str, endpoint: str, holder: str | None, message: Message
+    names: FederationNames, receiver: str, endpoint: str, peer_name: str | None, message: Message
 ) -> None:
     """Let a message pass that came to the cell ``receiver`` from the holder of a certificate.
 
@@ -84,20 +84,20 @@ def check_message(
         Refused: it may not.
     """
     header = message.get_header
-    if not holder:
+    if not peer_name:
         raise MessageRefusedError("the connection has no certificate")
-    origin = _Cell.named(header(MessageHeaderKey.ORIGIN))
-    if not _Cell.named(endpoint).is_of(holder, names):
-        raise MessageRefusedError(f"{holder} is not {endpoint}")
-    if holder == names.own and endpoint == receiver.rpartition(".")[0]:
+    origin = _Cell.parse(header(MessageHeaderKey.ORIGIN))
+    if not _Cell.parse(endpoint).belongs_to(peer_name, names):
+        raise MessageRefusedError(f"{peer_name} is not {endpoint}")
+    if peer_name == names.own and endpoint == receiver.rpartition(".")[0]:
         pass  # the parent, which has judged who speaks
-    elif not origin.is_of(holder, names) or (origin.party is Party.NODE and origin.name != endpoint):
-        raise MessageRefusedError(f"{holder} does not speak for {header(MessageHeaderKey.ORIGIN)}")
-    elif holder != names.server and header(CellMessageHeaderKeys.CLIENT_NAME, holder) != holder:
-        raise MessageRefusedError(f"{holder} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
+    elif not origin.belongs_to(peer_name, names) or (origin.party is Party.NODE and origin.name != endpoint):
+        raise MessageRefusedError(f"{peer_name} does not speak for {header(MessageHeaderKey.ORIGIN)}")
+    elif peer_name != names.server and header(CellMessageHeaderKeys.CLIENT_NAME, peer_name) != peer_name:
+        raise MessageRefusedError(f"{peer_name} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
     if header(MessageHeaderKey.CONN_URL):
         raise MessageRefusedError("it asks for a connection of its own")
-    target = _Cell.named(header(MessageHeaderKey.DESTINATION))
+    target = _Cell.parse(header(MessageHeaderKey.DESTINATION))
     if header(MessageHeaderKey.MSG_TYPE) == MessageType.RETURN:
         lost, sent = _unwrap_returned(origin, target, message)
         _check_route(target, lost, sent)
@@ -109,7 +109,7 @@ def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
     """Whether one cell may send the other such a message."""
     header = message.get_header
     channel, topic = str(header(MessageHeaderKey.CHANNEL)), str(header(MessageHeaderKey.TOPIC))
-    is_answer = header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ
+    is_reply = header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ
     if channel == STREAM and topic == STREAM_DATA:
         channel, topic = str(header(StreamHeaderKey.CHANNEL)), str(header(StreamHeaderKey.TOPIC))
         if header(StreamHeaderKey.CHANNEL) is None and header(StreamHeaderKey.ERROR_MSG):
@@ -118,7 +118,7 @@ def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
         elif channel == STREAM:
             raise MessageRefusedError("a piece of a piece")
         if channel == REPLY_CHANNEL:
-            is_answer = True
+            is_reply = True
             channel, _, topic = topic.partition(":")
     elif channel == STREAM:
         _check_stream_receipt(origin, target, topic, message)
@@ -126,15 +126,17 @@ def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
     is_of_another_job = origin.job and target.job and origin.job != target.job
     if is_between_sites or is_of_another_job:
         raise MessageRefusedError(f"{origin.name} has nothing to say to {target.name}")
-    if is_answer and channel == CellChannel.CELLNET and message.payload:
+    if is_reply and channel == CellChannel.CELLNET and message.payload:
         # NVFlare would take it for the answer to any question, without those who look at answers.
         raise MessageRefusedError(f"{origin.name} says more than goodbye")
     if channel == ADMIN_CHANNEL and topic == ADMIN_CHANNEL:
         # The order itself stands in the message, and is judged when NVFlare has read it.
         topic = _SAMPLE_ADMIN_COMMAND
-    asking, asked = (target, origin) if is_answer else (origin, target)
-    if not may_send(asking.party, asked.party, channel, topic):
-        raise MessageRefusedError(f"the {asking.party} may not send the {asked.party} {channel}:{topic}")
+    requester, responder = (target, origin) if is_reply else (origin, target)
+    if not may_send(requester.party, responder.party, channel, topic):
+        raise MessageRefusedError(
+            f"the {requester.party} may not send the {responder.party} {channel}:{topic}"
+        )
 
 
 def _require_on_route(origin: _Cell, sender: _Cell, lost: _Cell) -> None:
@@ -146,7 +148,7 @@ def _require_on_route(origin: _Cell, sender: _Cell, lost: _Cell) -> None:
 def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_Cell, Message]:
     """For whom a message was that comes back to its sender, and the message."""
     sent = Message(dict(message.get_header(MessageHeaderKey.ORIGINAL_HEADERS) or {}))
-    lost = _Cell.named(sent.get_header(MessageHeaderKey.DESTINATION))
+    lost = _Cell.parse(sent.get_header(MessageHeaderKey.DESTINATION))
     if sent.get_header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ:
         raise MessageRefusedError(f"{origin.name} returns what asks nothing")
     if message.payload:
@@ -158,32 +160,32 @@ def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_C
 
 def is_from(message: Message, parties: Collection[Party]) -> bool:
     """Whether a judged message is from one of these."""
-    return _Cell.named(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
+    return _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
 
 
 def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None:
     """Whose server or site a judged message is from, if it is a piece of another and they are of these."""
-    origin = _Cell.named(message.get_header(MessageHeaderKey.ORIGIN))
+    origin = _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN))
     is_piece = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
     return origin.name if is_piece and origin.party in parties else None
 
 
 def get_job_site(sender: str) -> str | None:
     """The site whose process of a job has this name, if it is a site's."""
-    cell = _Cell.named(sender)
+    cell = _Cell.parse(sender)
     return cell.name if cell.party is Party.SITE_JOB else None
 
 
-def is_admin_command_allowed(sender: str, order: str) -> bool:
+def is_admin_command_allowed(sender: str, command: str) -> bool:
     """Whether a site takes this order from the cell with that name."""
-    return may_send(_Cell.named(sender).party, Party.SITE, ADMIN_CHANNEL, order)
+    return may_send(_Cell.parse(sender).party, Party.SITE, ADMIN_CHANNEL, command)
 
 
 def _check_stream_receipt(origin: _Cell, sender: _Cell, topic: str, message: Message) -> None:
     """NVFlare numbers its streams one by one, and ends a stream when anybody says that it went wrong."""
     header = message.get_header
-    said_by = header(MessageHeaderKey.ORIGIN)
+    reporter = header(MessageHeaderKey.ORIGIN)
     stream = ByteStreamer.tx_task_map.get(header(StreamHeaderKey.STREAM_ID))
-    if topic == STREAM_ACK and stream is not None and stream.target != said_by:
-        raise MessageRefusedError(f"{said_by} acknowledges what was sent to another")
-    _require_on_route(origin, sender, _Cell.named(header(StreamHeaderKey.FAILED_DESTINATION, said_by)))
+    if topic == STREAM_ACK and stream is not None and stream.target != reporter:
+        raise MessageRefusedError(f"{reporter} acknowledges what was sent to another")
+    _require_on_route(origin, sender, _Cell.parse(header(StreamHeaderKey.FAILED_DESTINATION, reporter)))

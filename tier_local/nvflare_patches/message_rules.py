@@ -65,13 +65,13 @@ class MessageRule:
 
     channel: str
     topic: str
-    does: str
+    description: str
     routes: tuple[Route, ...] = ()
 
 
 def _refused(channel: str, topics: Mapping[str, str]) -> Iterator[MessageRule]:
     """Topics of a channel that nobody may use, with what they do."""
-    return (MessageRule(channel, topic, does) for topic, does in topics.items())
+    return (MessageRule(channel, topic, description) for topic, description in topics.items())
 
 
 MESSAGE_RULES: tuple[MessageRule, ...] = (
@@ -216,13 +216,13 @@ MESSAGE_RULES: tuple[MessageRule, ...] = (
     MessageRule("edge_request", "*", "comes from devices behind a site"),
 )
 
-_ROUTES = {(message.channel, message.topic): frozenset(message.routes) for message in MESSAGE_RULES}
+_ROUTES = {(rule.channel, rule.topic): frozenset(rule.routes) for rule in MESSAGE_RULES}
 
 
 def is_listed(channel: str, topic: str) -> bool:
     """Whether the table says who may use this; ``*`` stands for whatever the channel is asked."""
     if topic == "*":
-        return any(message.channel == channel for message in MESSAGE_RULES)
+        return any(rule.channel == channel for rule in MESSAGE_RULES)
     return (channel, topic) in _ROUTES or (channel, "*") in _ROUTES
 
 
@@ -236,9 +236,9 @@ def render_markdown() -> str:
     return _INTRODUCTION + "".join(map(_row, MESSAGE_RULES))
 
 
-def _row(message: MessageRule) -> str:
-    routes = "; ".join(f"{sender} → {receiver}" for sender, receiver in message.routes)
-    return f"| `{message.channel}` | `{message.topic}` | {message.does} | {routes or 'nobody'} |\n"
+def _row(rule: MessageRule) -> str:
+    routes = "; ".join(f"{sender} → {receiver}" for sender, receiver in rule.routes)
+    return f"| `{rule.channel}` | `{rule.topic}` | {rule.description} | {routes or 'nobody'} |\n"
 
 
 _INTRODUCTION = """\

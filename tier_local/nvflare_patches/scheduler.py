@@ -126,9 +126,9 @@ def _fail_jobs_of_restarted_site(site: str, fl_ctx: FLContext) -> None:
     engine = fl_ctx.get_engine()
     present = engine.get_client_from_name(site)
     for job_id, process in list(engine.run_processes.items()):
-        took_part = {client.name: token for token, client in process[RunProcessKey.PARTICIPANTS].items()}
+        participants = {client.name: token for token, client in process[RunProcessKey.PARTICIPANTS].items()}
         job = engine.job_runner.running_jobs.get(job_id)
-        is_lost = present is not None and took_part.get(site, present.token) != present.token
+        is_lost = present is not None and participants.get(site, present.token) != present.token
         if is_lost and job is not None and job.min_sites == len(_job_sites(job)):
             engine.job_runner.fail_run(job_id, ProcessExitCode.EXCEPTION, fl_ctx)
 

@@ -71,10 +71,10 @@ def main() -> None:
         _run_fork_server(theirs)
         os._exit(0)
     theirs.close()
-    one_at_a_time = threading.Lock()
+    lock = threading.Lock()
 
     def start(command: Sequence[str], env: dict[str, str], **_: Any) -> _ForkedSite:
-        with one_at_a_time:
+        with lock:
             ours.send((command, env))
             return _ForkedSite(ours.recv())
 
@@ -82,7 +82,7 @@ def main() -> None:
     runpy.run_module(f"{_SIMULATOR_PACKAGE}.simulator", run_name="__main__")
 
 
-def _run_fork_server(asked: Connection) -> None:
+def _run_fork_server(requests: Connection) -> None:
     """A fork for each command that is asked for, until nobody is there to ask."""
     # Else torch would begin to use a GPU when it looks for one, and forks could not.
     os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
@@ -91,12 +91,12 @@ def _run_fork_server(asked: Connection) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the system need not keep their exit codes
     with suppress(EOFError):
         while True:
-            command, environment = asked.recv()
+            command, environment = requests.recv()
             pid = os.fork()
             if pid == 0:
-                asked.close()
+                requests.close()
                 _run_site(command, environment)
-            asked.send(pid)
+            requests.send(pid)
 
 
 def _run_site(command: Sequence[str], environment: dict[str, str]) -> None:

@@ -54,12 +54,12 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
     )
 
 
-def was_charged(rows: Sequence[EgressRow], part: Payload) -> bool:
+def was_charged(rows: Sequence[EgressRow], payload: Payload) -> bool:
     """Whether the very same bytes left before, as the noised update that they are."""
     return any(
         isinstance(row.entry, EgressEvent)
         and row.entry.privacy_cost is not None
-        and part in row.entry.payloads
+        and payload in row.entry.payloads
         for row in rows
     )
 

@@ -74,8 +74,12 @@ class ConsentLedger:
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """The others, in their order."""
-        gone = self.withdrawn_hashes()
-        return [record for record in records if self._hash(record.messages) not in gone] if gone else records
+        withdrawn = self.withdrawn_hashes()
+        return (
+            [record for record in records if self._hash(record.messages) not in withdrawn]
+            if withdrawn
+            else records
+        )
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Write that these records went into a round. Raises Refused where one was withdrawn."""
@@ -95,16 +99,16 @@ class ConsentLedger:
 
     def find_uses(self, hashes: set[bytes]) -> list[RecordUse]:
         """The rounds that any of these records went into, oldest first."""
-        among = {
+        matches = {
             digest: frozenset(hashes.intersection(_split_hashes(joined)))
             for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
         }
         return [
-            RecordUse(RoundInfo(*round_info), among[digest], time_unix_s)
+            RecordUse(RoundInfo(*round_info), matches[digest], time_unix_s)
             for *round_info, digest, time_unix_s in self._database.execute(
                 "SELECT * FROM uses ORDER BY rowid"
             )
-            if among[digest]
+            if matches[digest]
         ]
 
     def withdrawn_hashes(self) -> set[bytes]:
@@ -127,14 +131,14 @@ class ConsentLedger:
 
     def _hash(self, messages: Sequence[Message]) -> bytes:
         # Without label and spacing: a record stays the same one when those are corrected.
-        words = json.dumps([(message.role, message.content.split()) for message in messages])
-        return self.keyed_hash(words.encode())
+        text = json.dumps([(message.role, message.content.split()) for message in messages])
+        return self.keyed_hash(text.encode())
 
 
-def first_training_uses(found: Iterable[RecordUse]) -> list[RecordUse]:
+def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
     """For each task the first round that trained on any of the records, with all that the task trained on."""
     first: dict[str, RecordUse] = {}
-    for each in found:
+    for each in uses:
         if each.round_info.use == "train":
             known = first.get(each.round_info.task_digest, each)
             first[each.round_info.task_digest] = replace(known, hashes=known.hashes | each.hashes)
@@ -161,7 +165,7 @@ def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
 
 
 def _split_hashes(joined: bytes) -> Iterator[bytes]:
-    return (joined[at : at + _HASH_BYTES] for at in range(0, len(joined), _HASH_BYTES))
+    return (joined[start : start + _HASH_BYTES] for start in range(0, len(joined), _HASH_BYTES))
 
 
 def _load_or_create_key(database: sqlite3.Connection, file: Path) -> bytes:

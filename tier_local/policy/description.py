@@ -24,8 +24,8 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"precisions of base models: {_format_names(policy.precisions)}"
     yield f"training code: {_format_names(policy.trainers)}"
     yield f"tokens of an answer that a model may learn: {_format_limit(policy.max_completion_tokens)}"
-    for data_set in policy.datasets:
-        yield f"records in {data_set.folder}: {' and '.join(data_set.uses)}"
+    for dataset in policy.datasets:
+        yield f"records in {dataset.folder}: {' and '.join(dataset.uses)}"
     work = policy.work
     yield f"steps in a round: {_format_limit(work.max_steps_per_round)}"
     yield f"passes over the records in a round: {_format_limit(work.max_epochs_per_round)}"
@@ -33,8 +33,8 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"steps of a task in all: {_format_limit(work.max_steps_per_task)}"
     memory = policy.resources.max_memory_bytes
     yield f"memory: {'no limit' if memory is None else f'at most {memory / _GIB:.1f} GiB'}"
-    share = policy.resources.gpu_memory_fraction
-    yield f"GPU: {'none' if share is None else f'at most {share:.0%} of its memory'}"
+    fraction = policy.resources.gpu_memory_fraction
+    yield f"GPU: {'none' if fraction is None else f'at most {fraction:.0%} of its memory'}"
     yield from _describe_hours(policy)
     yield f"records: at least {policy.min_records}"
     yield f"records that a count or a sum describes: at least {policy.min_group_records}"
@@ -54,39 +54,39 @@ def _describe_hours(policy: Policy) -> Iterator[str]:
         yield f"hours: {window.start} to {window.end} ({policy.hours.time_zone}), beginning on {days}"
 
 
-def _describe_privacy(floor: PrivacySettings | None) -> Iterator[str]:
-    if floor is None:
+def _describe_privacy(settings: PrivacySettings | None) -> Iterator[str]:
+    if settings is None:
         yield "privacy: updates leave as they are, without noise"
         return
-    cost = privacy.mu_squared_per_update(floor)
-    one = privacy.compute_epsilon(cost, floor.delta)
+    cost = privacy.mu_squared_per_update(settings)
+    epsilon = privacy.compute_epsilon(cost, settings.delta)
     yield (
-        f"privacy: updates are clipped to {floor.clip_norm:g} and get noise of {floor.noise_multiplier:g} "
-        f"times that; one departure is ({one:.2f}, {floor.delta:g})-private for the whole hospital"
+        f"privacy: updates are clipped to {settings.clip_norm:g} and get noise of {settings.noise_multiplier:g} "
+        f"times that; one departure is ({epsilon:.2f}, {settings.delta:g})-private for the whole hospital"
     )
-    departures = max_updates_per_year(floor)
-    yield f"privacy: ε at most {floor.max_epsilon_per_year:g} in 365 days: {departures} departures"
+    updates = max_updates_per_year(settings)
+    yield f"privacy: ε at most {settings.max_epsilon_per_year:g} in 365 days: {updates} departures"
     exact = "leave without noise, and ε does not speak of them"
     withheld = "stay, and evaluations are refused"
-    yield f"privacy: counts and losses {exact if floor.metrics == 'exact' else withheld}"
+    yield f"privacy: counts and losses {exact if settings.metrics == 'exact' else withheld}"
 
 
-def max_updates_per_year(floor: PrivacySettings) -> int:
+def max_updates_per_year(settings: PrivacySettings) -> int:
     """How many departures the budget of a year is enough for."""
-    cost = privacy.mu_squared_per_update(floor)
+    cost = privacy.mu_squared_per_update(settings)
 
-    def is_enough_for(departures: int) -> bool:
-        return privacy.compute_epsilon(departures * cost, floor.delta) <= floor.max_epsilon_per_year
+    def is_enough_for(updates: int) -> bool:
+        return privacy.compute_epsilon(updates * cost, settings.delta) <= settings.max_epsilon_per_year
 
     # ε grows with every departure: double until it is too much, then halve the gap.
-    most = 1
-    while is_enough_for(most):
-        most *= 2
-    least = 0
-    while most - least > 1:
-        middle = (least + most) // 2
-        least, most = (middle, most) if is_enough_for(middle) else (least, middle)
-    return least
+    high = 1
+    while is_enough_for(high):
+        high *= 2
+    low = 0
+    while high - low > 1:
+        middle = (low + high) // 2
+        low, high = (middle, high) if is_enough_for(middle) else (low, middle)
+    return low
 
 
 def _format_names(names: tuple[str, ...] | str) -> str:

@@ -186,12 +186,12 @@ def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]
         # The first row's head may not have been written when the process died.
         missing = Tampering("dropped", len(rows) + 1, len(rows) + 1, f"{HEAD_FILE} is missing")
         return check_chain(rows) + ((missing,) if len(rows) > 1 else ())
-    found = check_chain(rows, head.number)
-    of_head = [row for row in rows if row.number == head.number]
-    if of_head and of_head[0].hash != head.hash:
+    problems = check_chain(rows, head.number)
+    head_rows = [row for row in rows if row.number == head.number]
+    if head_rows and head_rows[0].hash != head.hash:
         sentence = f"row {head.number} is not the one that {HEAD_FILE} names"
-        found += (Tampering("replaced", head.number, head.number, sentence),)
-    return found
+        problems += (Tampering("replaced", head.number, head.number, sentence),)
+    return problems
 
 
 @contextmanager
@@ -223,10 +223,10 @@ def _read_verified_rows(folder: Path, descriptor: int) -> list[EgressRow]:
 
 
 def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:
-    whole_bytes = data.rfind(b"\n") + 1
-    if whole_bytes < len(data):
-        os.ftruncate(descriptor, whole_bytes)
-    if whole_bytes == 0:
+    complete_bytes = data.rfind(b"\n") + 1
+    if complete_bytes < len(data):
+        os.ftruncate(descriptor, complete_bytes)
+    if complete_bytes == 0:
         # A new file's name must outlive the machine's next failure too.
         sync_folder(folder)
 

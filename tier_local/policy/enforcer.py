@@ -79,7 +79,7 @@ class SiteResult:
     """What a hospital answers: an adapter and figures about its training, or sums of losses."""
 
     adapter: Mapping[str, FloatArray] | None = None
-    figures: Mapping[str, float] = field(default_factory=dict)
+    metrics: Mapping[str, float] = field(default_factory=dict)
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
 
 
@@ -125,13 +125,13 @@ class Enforcer(Protocol):
     def export_summary(self) -> EgressSummary | None:
         """The egress log in short, if the policy shares it; it is in that log when this returns."""
 
-    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
+    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
         """What may leave in place of the answer; it is in the egress log when this returns."""
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """What may be said of an error."""
 
-    def log_locally(self, words: str) -> None:
+    def log_locally(self, message: str) -> None:
         """A line for the hospital's own log."""
 
 
@@ -177,13 +177,13 @@ class AllowAllEnforcer:
     def export_summary(self) -> EgressSummary | None:
         return None
 
-    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
-        return answer
+    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+        return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         return error
 
-    def log_locally(self, words: str) -> None:
+    def log_locally(self, message: str) -> None:
         pass
 
 
@@ -193,7 +193,7 @@ class DenyAllEnforcer(AllowAllEnforcer):
     def admit(self, spec: TaskSpec) -> None:
         raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
-    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
+    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
         raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
@@ -205,14 +205,14 @@ class PolicyEnforcer:
 
     def __init__(
         self,
-        errand: JobContext,
+        job_context: JobContext,
         policy_file: Path,
         state_folder: Path,
         now_unix_s: Callable[[], float] = time.time,
         *,
         ignore_hours: bool = False,
     ) -> None:
-        self._errand, self._policy_file, self._state_folder = errand, policy_file, state_folder
+        self._job_context, self._policy_file, self._state_folder = job_context, policy_file, state_folder
         self._now_unix_s, self._any_hour = now_unix_s, ignore_hours
         self._spec: TaskSpec | None = None
         self._records = 0
@@ -224,37 +224,37 @@ class PolicyEnforcer:
         self._spec = spec
         policy = self._permitting_policy(spec)
         with lock_egress_log(self._state_folder) as log:
-            now_unix_s = self._time_after(log)
+            now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
-            if self._errand.use == "train":
+            if self._job_context.use == "train":
                 _require_steps(policy, spec, log, now_unix_s)
                 # A retry may resend bytes that are paid for; that shows when the parent is here.
-                if not budgets.has_charged_update(log.rows, spec.digest, self._errand.parent_digest):
-                    self._release(policy.privacy, log, now_unix_s, is_paid=False)
+                if not budgets.has_charged_update(log.rows, spec.digest, self._job_context.parent_digest):
+                    self._privacy_cost(policy.privacy, log, now_unix_s, is_paid=False)
         resources.limit_memory(policy.resources)
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         self._has_read_records = True
-        with consent.open_ledger(self._state_folder) as book:
-            self._withdrawn = book.withdrawn_hashes()
-            return book.without_withdrawn(records)
+        with consent.open_ledger(self._state_folder) as ledger:
+            self._withdrawn = ledger.withdrawn_hashes()
+            return ledger.without_withdrawn(records)
 
     def check_record_count(self, records: int) -> None:
         self._has_read_records = True
         spec = self._admitted()
-        _require_records(self._permitting_policy(spec), spec, self._errand.use == "train", records)
+        _require_records(self._permitting_policy(spec), spec, self._job_context.use == "train", records)
 
     def log_dry_run(self) -> None:
         policy = self._permitting_policy(self._admitted())
         with lock_egress_log(self._state_folder) as log:
-            now_unix_s = self._time_after(log)
+            now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
-            log.append(self._departure(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
+            log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
         min_records = self.min_group_records()
-        with consent.open_ledger(self._state_folder) as book:
-            selected = vote_groups.select_records(book, records, self._admitted().data, min_records)
+        with consent.open_ledger(self._state_folder) as ledger:
+            selected = vote_groups.select_records(ledger, records, self._admitted().data, min_records)
         self.log_locally(
             f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group"
         )
@@ -267,24 +267,24 @@ class PolicyEnforcer:
         return self._permitting_policy(self._admitted()).withholds_metrics
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        most = self._permitting_policy(self._admitted()).max_completion_tokens
-        return [most is None or tokens <= most for tokens in completion_lengths]
+        limit = self._permitting_policy(self._admitted()).max_completion_tokens
+        return [limit is None or tokens <= limit for tokens in completion_lengths]
 
     def begin_work(self, records: int) -> None:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._records, self._has_read_records = records, True
-        _require_records(policy, spec, self._errand.use == "train", records)
-        if self._errand.use != "train":
+        _require_records(policy, spec, self._job_context.use == "train", records)
+        if self._job_context.use != "train":
             return
         with lock_egress_log(self._state_folder) as log:
-            now_unix_s = self._time_after(log)
+            now_unix_s = self._checked_time(log)
             _require_steps(policy, spec, log, now_unix_s)
             log.append(
                 TrainingEvent(
                     time_unix_s=now_unix_s,
                     task_digest=spec.digest,
-                    parent_digest=self._errand.parent_digest,
+                    parent_digest=self._job_context.parent_digest,
                     policy_digest=policy.digest,
                     steps=spec.training.steps,
                 )
@@ -300,10 +300,12 @@ class PolicyEnforcer:
         self._permitting_policy(self._admitted())
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        spec, errand = self._admitted(), self._errand
-        occasion = consent.RoundInfo(spec.name, spec.digest, round_number, errand.parent_digest, errand.use)
-        with consent.open_ledger(self._state_folder) as book:
-            book.log_use(occasion, records, int(self._now_unix_s()))
+        spec, job_context = self._admitted(), self._job_context
+        round_info = consent.RoundInfo(
+            spec.name, spec.digest, round_number, job_context.parent_digest, job_context.use
+        )
+        with consent.open_ledger(self._state_folder) as ledger:
+            ledger.log_use(round_info, records, int(self._now_unix_s()))
 
     def export_summary(self) -> EgressSummary | None:
         policy = read_policy(self._policy_file)
@@ -313,31 +315,35 @@ class PolicyEnforcer:
         if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
             raise PolicyRefusalError(Rule.TASKS, "a summary goes only with a reply about an approved task")
         with lock_egress_log(self._state_folder) as log:
-            now_unix_s = self._time_after(log)
+            now_unix_s = self._checked_time(log)
             summary = summarize_egress(log.rows, policy.privacy, now_unix_s)
-            part = _json_payload("summary", summary.model_dump(mode="json"))
-            log.append(self._departure(policy.digest, now_unix_s, (part,), None))
+            payload = _json_payload("summary", summary.model_dump(mode="json"))
+            log.append(self._build_event(policy.digest, now_unix_s, (payload,), None))
         return summary
 
-    def release_result(self, parent: Tensors, answer: SiteResult) -> SiteResult:
+    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
-        _require_records(policy, spec, self._errand.use == "train", self._records)
-        if any(sums.has_group_below(policy.min_group_records) for sums in answer.sums.values()):
+        _require_records(policy, spec, self._job_context.use == "train", self._records)
+        if any(sums.has_group_below(policy.min_group_records) for sums in result.sums.values()):
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         if policy.withholds_metrics:
-            answer = replace(answer, figures={})
+            result = replace(result, metrics={})
         with lock_egress_log(self._state_folder) as log:
-            now_unix_s = self._time_after(log)
+            now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
-            release = None
-            if policy.privacy is not None and answer.adapter is not None:
-                noised, release = self._noised(policy.privacy, parent, answer.adapter, log, now_unix_s)
-                answer = replace(answer, adapter=noised)
+            privacy_cost = None
+            if policy.privacy is not None and result.adapter is not None:
+                noised, privacy_cost = self._add_noise(
+                    policy.privacy, parent, result.adapter, log, now_unix_s
+                )
+                result = replace(result, adapter=noised)
             log.append(
-                self._departure(policy.digest, now_unix_s, tuple(_build_payloads(spec, answer)), release)
+                self._build_event(
+                    policy.digest, now_unix_s, tuple(_build_payloads(spec, result)), privacy_cost
+                )
             )
-        return answer
+        return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         _append_site_log(
@@ -348,33 +354,39 @@ class PolicyEnforcer:
         except PolicyRefusalError:
             policy = None
         if isinstance(error, PolicyRefusalError):
-            said: InnerRoundError = error
+            redacted: InnerRoundError = error
         elif self._has_read_records:
             # One error for all causes: its class or its place in the code could depend on a record.
-            said = JobFailedError(_WORK_FAILED)
+            redacted = JobFailedError(_WORK_FAILED)
         else:
-            said = error if policy is not None and policy.share_error_messages else strip_error_details(error)
+            redacted = (
+                error if policy is not None and policy.share_error_messages else strip_error_details(error)
+            )
         if isinstance(error, PolicyRefusalError) and error.rule is Rule.EGRESS_LOG:
             # There is no log that could take a row; the sentence says just that.
-            return said
+            return redacted
         try:
             with lock_egress_log(self._state_folder) as log:
                 time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
                 if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
                     # Jobs that ran at the same time used it up, so this job's outcome must not leave.
-                    said = PolicyRefusalError(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
+                    redacted = PolicyRefusalError(
+                        Rule.REPLIES_PER_DAY, "the limit was reached during the work"
+                    )
                     self._has_read_records = False
-                body = {"exit_code": int(said.exit_code), "message": str(said)}
-                part = _json_payload("refusal" if isinstance(said, PolicyRefusalError) else "failure", body)
+                body = {"exit_code": int(redacted.exit_code), "message": str(redacted)}
+                payload = _json_payload(
+                    "refusal" if isinstance(redacted, PolicyRefusalError) else "failure", body
+                )
                 policy_digest = ZERO_DIGEST if policy is None else policy.digest
-                log.append(self._departure(policy_digest, time_unix_s, (part,), None))
+                log.append(self._build_event(policy_digest, time_unix_s, (payload,), None))
         except PolicyRefusalError as refused:
             _append_site_log(self._state_folder, refused.detail)
             return refused
-        return said
+        return redacted
 
-    def log_locally(self, words: str) -> None:
-        _append_site_log(self._state_folder, words)
+    def log_locally(self, message: str) -> None:
+        _append_site_log(self._state_folder, message)
 
     def _admitted(self) -> TaskSpec:
         if self._spec is None:
@@ -385,25 +397,25 @@ class PolicyEnforcer:
         """The policy as it is now, once nothing in its text forbids the work."""
         policy = read_policy(self._policy_file)
         self._require_in_force(policy)
-        approved = self._errand.approved_policy_digest
+        approved = self._job_context.approved_policy_digest
         if approved is not None and approved != policy.digest:
             raise PolicyRefusalError(
                 Rule.POLICY_CHANGED, f"the policy is {policy.digest}, the network approved {approved}"
             )
-        wish = WorkRequest.from_spec(spec, self._errand.use, self._errand.data_folder)
-        for refusal in find_refusals(policy, wish, self._now_unix_s()):
+        request = WorkRequest.from_spec(spec, self._job_context.use, self._job_context.data_folder)
+        for refusal in find_refusals(policy, request, self._now_unix_s()):
             if not (self._any_hour and refusal.rule is Rule.HOURS):
                 raise PolicyRefusalError(refusal.rule, refusal.detail)
         return policy
 
     def _require_in_force(self, policy: Policy) -> None:
         require_kill_switch_off(self._policy_file, policy)
-        if policy.site != self._errand.site:
+        if policy.site != self._job_context.site:
             raise PolicyRefusalError(
-                Rule.SITE, f"the policy is for {policy.site}, this is {self._errand.site}"
+                Rule.SITE, f"the policy is for {policy.site}, this is {self._job_context.site}"
             )
 
-    def _time_after(self, log: EgressLog) -> int:
+    def _checked_time(self, log: EgressLog) -> int:
         now_unix_s = int(self._now_unix_s())
         if now_unix_s < log.newest_unix_s - CLOCK_TOLERANCE_S:
             raise PolicyRefusalError(
@@ -411,8 +423,8 @@ class PolicyEnforcer:
             )
         return max(now_unix_s, log.newest_unix_s)
 
-    def _noised(
-        self, floor: PrivacySettings, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
+    def _add_noise(
+        self, settings: PrivacySettings, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
     ) -> tuple[Tensors, PrivacyCost | None]:
         """Return this assignment's stored update, or else store one with fresh noise; and its cost."""
         spec = self._admitted()
@@ -420,63 +432,67 @@ class PolicyEnforcer:
             self._state_folder,
             spec=spec,
             parent=parent,
-            parent_digest=self._errand.parent_digest,
-            round_number=self._errand.round_number,
-            floor=floor,
+            parent_digest=self._job_context.parent_digest,
+            round_number=self._job_context.round_number,
+            settings=settings,
             withdrawn=self._withdrawn,
         )
         if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
             # A process that was killed between storing and logging has not paid yet.
             is_paid = budgets.was_charged(log.rows, _build_payloads(spec, SiteResult(adapter=stored))[0])
-            return stored, self._release(floor, log, now_unix_s, is_paid=is_paid)
-        release = self._release(floor, log, now_unix_s, is_paid=False)
-        noised = privacy.clip_and_add_noise(parent, trained, floor)
+            return stored, self._privacy_cost(settings, log, now_unix_s, is_paid=is_paid)
+        privacy_cost = self._privacy_cost(settings, log, now_unix_s, is_paid=False)
+        noised = privacy.clip_and_add_noise(parent, trained, settings)
         stored_updates.store_update(path, spec.manifest, noised)
-        return noised, release
+        return noised, privacy_cost
 
-    def _release(
-        self, floor: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
+    def _privacy_cost(
+        self, settings: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
     ) -> PrivacyCost | None:
         """What the departure of an adapter costs; nothing for stored bytes that were charged before."""
-        if floor is None:
+        if settings is None:
             return None
-        cost = 0.0 if is_paid else privacy.mu_squared_per_update(floor)
+        cost = 0.0 if is_paid else privacy.mu_squared_per_update(settings)
         total = budgets.sum_mu_squared_in_year(log.rows, now_unix_s) + cost
-        epsilon = privacy.compute_epsilon(total, floor.delta)
-        if epsilon > floor.max_epsilon_per_year and not is_paid:
+        epsilon = privacy.compute_epsilon(total, settings.delta)
+        if epsilon > settings.max_epsilon_per_year and not is_paid:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
-                f"the year's ε would be {epsilon:.3f}, the policy permits {floor.max_epsilon_per_year}",
+                f"the year's ε would be {epsilon:.3f}, the policy permits {settings.max_epsilon_per_year}",
             )
         return PrivacyCost(
-            clip_norm=floor.clip_norm,
-            noise_multiplier=floor.noise_multiplier,
+            clip_norm=settings.clip_norm,
+            noise_multiplier=settings.noise_multiplier,
             mu_squared=cost,
-            delta=floor.delta,
+            delta=settings.delta,
             annual_epsilon=epsilon,
         )
 
-    def _departure(
-        self, policy_digest: str, time_unix_s: int, parts: tuple[Payload, ...], release: PrivacyCost | None
+    def _build_event(
+        self,
+        policy_digest: str,
+        time_unix_s: int,
+        payloads: tuple[Payload, ...],
+        privacy_cost: PrivacyCost | None,
     ) -> EgressEvent:
         return EgressEvent(
             time_unix_s=time_unix_s,
             task_digest=ZERO_DIGEST if self._spec is None else self._spec.digest,
-            parent_digest=self._errand.parent_digest,
+            parent_digest=self._job_context.parent_digest,
             policy_digest=policy_digest,
-            recipient=self._errand.recipient,
-            parts=parts,
-            release=release,
-            depends_on_records=self._has_read_records and parts[0].kind != "summary",
+            recipient=self._job_context.recipient,
+            payloads=payloads,
+            privacy_cost=privacy_cost,
+            depends_on_records=self._has_read_records and payloads[0].kind != "summary",
         )
 
 
 def create_enforcer(
-    errand: JobContext, policy_file: Path | None, state_folder: Path | None, *, is_simulated: bool
+    job_context: JobContext, policy_file: Path | None, state_folder: Path | None, *, is_simulated: bool
 ) -> Enforcer:
     """The guard of a site's process; ``is_simulated``: the site is one of the simulator's."""
     if policy_file is not None and state_folder is not None:
-        return PolicyEnforcer(errand, policy_file, state_folder)
+        return PolicyEnforcer(job_context, policy_file, state_folder)
     return AllowAllEnforcer() if is_simulated else DenyAllEnforcer()
 
 
@@ -515,36 +531,38 @@ def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> Non
 
 def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: int) -> None:
     steps, work = spec.training.steps, policy.work
-    of_day = budgets.count_steps_in_day(log.rows, now_unix_s) + steps
-    if work.max_steps_per_day is not None and of_day > work.max_steps_per_day:
+    day_steps = budgets.count_steps_in_day(log.rows, now_unix_s) + steps
+    if work.max_steps_per_day is not None and day_steps > work.max_steps_per_day:
         raise PolicyRefusalError(
             Rule.STEPS_PER_DAY,
-            f"24 hours would see {of_day} steps, the policy permits {work.max_steps_per_day}",
+            f"24 hours would see {day_steps} steps, the policy permits {work.max_steps_per_day}",
         )
-    of_task = budgets.count_task_steps(log.rows, spec.digest) + steps
-    if work.max_steps_per_task is not None and of_task > work.max_steps_per_task:
+    task_steps = budgets.count_task_steps(log.rows, spec.digest) + steps
+    if work.max_steps_per_task is not None and task_steps > work.max_steps_per_task:
         raise PolicyRefusalError(
             Rule.STEPS_PER_TASK,
-            f"the task would have {of_task} steps, the policy permits {work.max_steps_per_task}",
+            f"the task would have {task_steps} steps, the policy permits {work.max_steps_per_task}",
         )
 
 
-def _build_payloads(spec: TaskSpec, answer: SiteResult) -> list[Payload]:
-    parts = []
-    if answer.adapter is not None:
+def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
+    payloads = []
+    if result.adapter is not None:
         # Piece by piece: with full fine-tuning this is as large as the model.
         hashed = hashlib.sha256()
-        for piece in spec.manifest.pieces(answer.adapter):
-            hashed.update(piece)
+        for chunk in spec.manifest.pieces(result.adapter):
+            hashed.update(chunk)
         size_bytes, digest = spec.manifest.file_bytes, digest_text(hashed.digest())
-        parts.append(Payload(kind="adapter", size_bytes=size_bytes, digest=digest))
-    if answer.figures:
-        parts.append(_json_payload("metrics", {name: repr(value) for name, value in answer.figures.items()}))
-    if answer.sums:
-        parts.append(
-            _json_payload("loss_sums", {name: _sums_as_text(sums) for name, sums in answer.sums.items()})
+        payloads.append(Payload(kind="adapter", size_bytes=size_bytes, digest=digest))
+    if result.metrics:
+        payloads.append(
+            _json_payload("metrics", {name: repr(value) for name, value in result.metrics.items()})
         )
-    return parts
+    if result.sums:
+        payloads.append(
+            _json_payload("loss_sums", {name: _sums_as_text(sums) for name, sums in result.sums.items()})
+        )
+    return payloads
 
 
 def _sums_as_text(sums: StratumSums) -> dict[str, list[str]]:
@@ -572,7 +590,7 @@ def strip_error_details(error: InnerRoundError) -> InnerRoundError:
     return JobFailedError(_WORK_FAILED)
 
 
-def _append_site_log(state_folder: Path, words: str) -> None:
+def _append_site_log(state_folder: Path, message: str) -> None:
     """A line in the hospital's own log; that it cannot be written must not hide what it would say."""
     try:
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -583,4 +601,4 @@ def _append_site_log(state_folder: Path, words: str) -> None:
         return
     stamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     with os.fdopen(descriptor, "a") as file:
-        file.write(f"{stamp} {words}\n".replace("\n", " ").rstrip() + "\n")
+        file.write(f"{stamp} {message}\n".replace("\n", " ").rstrip() + "\n")

@@ -39,9 +39,9 @@ _BLOCK_SIZE = 1 << 15
 _UNIFORM_BITS = 53
 
 
-def mu_squared_per_update(floor: PrivacySettings) -> float:
-    """What one departure under ``floor`` costs; costs add up."""
-    return (_SENSITIVITY_IN_CLIP_NORMS / floor.noise_multiplier) ** 2
+def mu_squared_per_update(settings: PrivacySettings) -> float:
+    """What one departure under ``settings`` costs; costs add up."""
+    return (_SENSITIVITY_IN_CLIP_NORMS / settings.noise_multiplier) ** 2
 
 
 def compute_delta(epsilon: float, mu: float) -> float:
@@ -73,7 +73,7 @@ def compute_epsilon(total_mu_squared: float, delta: float) -> float:
     return high * _SAFETY_FACTOR
 
 
-def clip_and_add_noise(parent: Tensors, trained: Tensors, floor: PrivacySettings) -> dict[str, FloatArray]:
+def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySettings) -> dict[str, FloatArray]:
     """Return ``parent`` plus the clipped update plus fresh noise, read-only. Each call is one release.
 
     With full fine-tuning the update is as large as the model. So it is never held, but made block by block
@@ -91,9 +91,9 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, floor: PrivacySettings
         if not math.isfinite(norm):
             # No bound holds for it, so that nothing of it may count.
             return np.zeros_like(update)
-        return update * (floor.clip_norm / max(norm, floor.clip_norm))
+        return update * (settings.clip_norm / max(norm, settings.clip_norm))
 
-    deviation = floor.noise_multiplier * floor.clip_norm
+    deviation = settings.noise_multiplier * settings.clip_norm
     # The parent is added last. The server chooses it, so its rounding must only see what has noise already.
     noised = (
         _cast_like(old, old + (clipped(update) + deviation * _sample_normals(len(old)))).tobytes()
@@ -104,8 +104,8 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, floor: PrivacySettings
 
 def _cast_like(like: FloatArray, values: Wide) -> FloatArray:
     # Noise may lead beyond what a float16 can hold, and infinities are no adapter.
-    most = float(np.finfo(like.dtype).max)
-    bounded = np.clip(values, -most, most)
+    max_value = float(np.finfo(like.dtype).max)
+    bounded = np.clip(values, -max_value, max_value)
     return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
 
 

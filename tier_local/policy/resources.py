@@ -39,11 +39,11 @@ def limit_memory(limits: ResourceLimits) -> None:
     if limits.max_memory_bytes is None:
         return
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    most = limits.max_memory_bytes if hard == resource.RLIM_INFINITY else min(limits.max_memory_bytes, hard)
+    limit = limits.max_memory_bytes if hard == resource.RLIM_INFINITY else min(limits.max_memory_bytes, hard)
     try:
-        resource.setrlimit(resource.RLIMIT_DATA, (most, most))
+        resource.setrlimit(resource.RLIMIT_DATA, (limit, limit))
     except (ValueError, OSError) as error:
-        raise PolicyRefusalError(Rule.MEMORY, f"the limit of {most} bytes cannot be set: {error}") from error
+        raise PolicyRefusalError(Rule.MEMORY, f"the limit of {limit} bytes cannot be set: {error}") from error
 
 
 def count_gpus() -> int:
@@ -61,9 +61,9 @@ def limit_to_free_memory() -> None:
         return
     own = psutil.Process().memory_info()
     # What this process reads of files, above all of the base model's, has to stay in memory beside.
-    most = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
+    limit = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    soft = max(0, most) if hard == resource.RLIM_INFINITY else max(0, min(most, hard))
+    soft = max(0, limit) if hard == resource.RLIM_INFINITY else max(0, min(limit, hard))
     resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
 
 
@@ -81,8 +81,8 @@ def _free_bytes() -> Iterator[int]:
     group = _CGROUP_ROOT / own
     for folder in (group, *group.parents[: len(Path(own).parts)]):
         with suppress(OSError, ValueError):
-            most = int((folder / "memory.max").read_text())
-            yield most - int((folder / "memory.stat").read_text().split()[1])
+            limit = int((folder / "memory.max").read_text())
+            yield limit - int((folder / "memory.stat").read_text().split()[1])
 
 
 def limit_gpu(limits: ResourceLimits) -> None:

@@ -122,9 +122,9 @@ class AllowedHours(_PolicyModel):
 
     def contains(self, now_unix_s: float) -> bool:
         """Whether a moment lies in a window."""
-        here = datetime.fromtimestamp(now_unix_s, tz=UTC).astimezone(ZoneInfo(self.time_zone))
-        today, yesterday = _DAYS[here.weekday()], _DAYS[(here - timedelta(days=1)).weekday()]
-        return any(_covers(window, here.time(), today, yesterday) for window in self.windows)
+        local = datetime.fromtimestamp(now_unix_s, tz=UTC).astimezone(ZoneInfo(self.time_zone))
+        today, yesterday = _DAYS[local.weekday()], _DAYS[(local - timedelta(days=1)).weekday()]
+        return any(_covers(window, local.time(), today, yesterday) for window in self.windows)
 
 
 class PrivacySettings(_PolicyModel):
@@ -175,7 +175,7 @@ class Policy(_PolicyModel):
 
     @model_validator(mode="after")
     def _folders_are_named_once(self) -> Self:
-        folders = [data_set.folder for data_set in self.datasets]
+        folders = [dataset.folder for dataset in self.datasets]
         if len(set(folders)) != len(folders):
             raise ValueError("datasets: each folder appears once")
         return self
@@ -237,37 +237,38 @@ class Refusal:
     detail: str
 
 
-def find_refusals(policy: Policy, wish: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
+def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
     """Every rule that forbids the wish, by the policy's text and the time alone."""
     if policy.hours is not None and not policy.hours.contains(now_unix_s):
         yield Refusal(Rule.HOURS, f"no window of hours is open ({policy.hours.time_zone})")
-    if not policy.approves(wish.task_digest):
+    if not policy.approves(request.task_digest):
         yield Refusal(
             Rule.TASKS,
-            f"the task is not approved; review it with `collegium hospital approve {wish.task_digest}`",
+            f"the task is not approved; review it with `collegium hospital approve {request.task_digest}`",
         )
-    if policy.base_models != "any" and wish.base_model_digest not in policy.base_models:
+    if policy.base_models != "any" and request.base_model_digest not in policy.base_models:
         yield Refusal(
-            Rule.BASE_MODELS, f"the base model {wish.base_model_digest} is not among the policy's base models"
+            Rule.BASE_MODELS,
+            f"the base model {request.base_model_digest} is not among the policy's base models",
         )
-    if policy.precisions != "any" and wish.precision not in policy.precisions:
+    if policy.precisions != "any" and request.precision not in policy.precisions:
         yield Refusal(
-            Rule.PRECISIONS, f"a base model in {wish.precision} is not among the policy's precisions"
+            Rule.PRECISIONS, f"a base model in {request.precision} is not among the policy's precisions"
         )
-    if policy.trainers != "any" and wish.trainer is not None and wish.trainer not in policy.trainers:
-        yield Refusal(Rule.TRAINERS, f"the trainer {wish.trainer} is not among the policy's trainers")
-    if not _permits_use(policy, wish):
+    if policy.trainers != "any" and request.trainer is not None and request.trainer not in policy.trainers:
+        yield Refusal(Rule.TRAINERS, f"the trainer {request.trainer} is not among the policy's trainers")
+    if not _permits_use(policy, request):
         yield Refusal(
             Rule.DATASETS,
-            f"to {wish.use} on {wish.data_folder or 'records'} is not among the policy's data sets",
+            f"to {request.use} on {request.data_folder or 'records'} is not among the policy's data sets",
         )
     max_steps = policy.work.max_steps_per_round
-    if max_steps is not None and wish.steps > max_steps:
+    if max_steps is not None and request.steps > max_steps:
         yield Refusal(
             Rule.STEPS_PER_ROUND,
-            f"the task wants {wish.steps} steps in a round, the policy permits {max_steps}",
+            f"the task wants {request.steps} steps in a round, the policy permits {max_steps}",
         )
-    if wish.use == "evaluate" and policy.withholds_metrics:
+    if request.use == "evaluate" and policy.withholds_metrics:
         yield Refusal(Rule.METRICS, "an evaluation's answer is figures, and privacy.metrics withholds them")
 
 
@@ -299,17 +300,17 @@ def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
 
 
 def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> bool:
-    begins, ends = time.fromisoformat(window.start), time.fromisoformat(window.end)
-    if begins < ends:
-        return today in window.days and begins <= moment < ends
-    return (today in window.days and moment >= begins) or (yesterday in window.days and moment < ends)
+    start, end = time.fromisoformat(window.start), time.fromisoformat(window.end)
+    if start < end:
+        return today in window.days and start <= moment < end
+    return (today in window.days and moment >= start) or (yesterday in window.days and moment < end)
 
 
-def _permits_use(policy: Policy, wish: WorkRequest) -> bool:
-    wanted = None if wish.data_folder is None else wish.data_folder.resolve()
+def _permits_use(policy: Policy, request: WorkRequest) -> bool:
+    requested = None if request.data_folder is None else request.data_folder.resolve()
     return any(
-        wish.use in data_set.uses and wanted in (None, Path(data_set.folder).resolve())
-        for data_set in policy.datasets
+        request.use in dataset.uses and requested in (None, Path(dataset.folder).resolve())
+        for dataset in policy.datasets
     )
 
 

@@ -30,7 +30,7 @@ def build_update_path(
     parent: Tensors,
     parent_digest: str,
     round_number: int,
-    floor: PrivacySettings,
+    settings: PrivacySettings,
     withdrawn: Collection[bytes],
 ) -> Path:
     """Return where the noised update of an assignment is stored.
@@ -41,14 +41,14 @@ def build_update_path(
         parent: The parent's values. With an outer optimizer, `parent_digest` is not their digest.
         parent_digest: The digest that the server named, which seeds the batches.
         round_number: The round, which sets the learning rate.
-        floor: The clipping and noise in force.
+        settings: The clipping and noise in force.
         withdrawn: Hashes of all withdrawn records. An update from before a withdrawal is never sent again.
     """
     hashes = sorted(each.hex() for each in withdrawn)
-    fields = [spec.digest, parent_digest, round_number, floor.clip_norm, floor.noise_multiplier, hashes]
+    fields = [spec.digest, parent_digest, round_number, settings.clip_norm, settings.noise_multiplier, hashes]
     key = hashlib.sha256(json.dumps(fields).encode())
-    for piece in spec.manifest.pieces(parent):
-        key.update(piece)
+    for chunk in spec.manifest.pieces(parent):
+        key.update(chunk)
     return state_folder / UPDATES_FOLDER / f"{key.hexdigest()}.safetensors"
 
 

@@ -21,12 +21,12 @@ from tier_local.training.records import Record
 
 
 def select_records(
-    book: ConsentLedger, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
+    ledger: ConsentLedger, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
 ) -> dict[int, bool]:
     """Choose the records of a vote, and store the groups that new records form.
 
     Args:
-        book: The hospital's record book, within a transaction.
+        ledger: The hospital's record book, within a transaction.
         records: The held-out records that fit the task and were not withdrawn.
         data: The task's description of its records.
         min_records: Minimum group size. With 1 there is nothing to hide, and all records are used.
@@ -39,12 +39,12 @@ def select_records(
         return dict.fromkeys(range(len(records)), False)
     indices: dict[bytes, int] = {}
     for index, record in enumerate(records):
-        indices.setdefault(book.keyed_hash(_content(record, data)), index)
+        indices.setdefault(ledger.keyed_hash(_content(record, data)), index)
     strata = {member: records[index].stratum for member, index in indices.items()}
-    groups = book.vote_groups(min_records)
+    groups = ledger.vote_groups(min_records)
     grouped = {member for group in groups for member in group}
     new_groups = _form_groups({each: strata[each] for each in strata.keys() - grouped}, min_records)
-    book.add_vote_groups(min_records, new_groups)
+    ledger.add_vote_groups(min_records, new_groups)
     selected: dict[int, bool] = {}
     for group in (*groups, *new_groups):
         if all(member in indices for member in group):

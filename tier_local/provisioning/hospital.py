@@ -163,16 +163,18 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     Raises:
         InvalidInputError: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
     """
-    answer = hospital.signed_file(settings_file)
-    if answer.exists():
+    signed_file = hospital.signed_file(settings_file)
+    if signed_file.exists():
         try:
-            provision.install_kit(hospital.request_file.parent, answer, hospital.ca_fingerprint, hospital.kit)
+            provision.install_kit(
+                hospital.request_file.parent, signed_file, hospital.ca_fingerprint, hospital.kit
+            )
         except InvalidInputError as error:
             raise InvalidInputError(
-                f"{answer} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
+                f"{signed_file} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
                 f"remove it, and ask the network for another ({error})"
             ) from error
-        answer.unlink()
+        signed_file.unlink()
     if not hospital.has_kit:
         raise InvalidInputError(missing_certificate_message(hospital, settings_file))
     kit = Kit.load(hospital.kit)
@@ -187,23 +189,25 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
                 "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
             )
-    ends_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.write_site_file(hospital.site_file().model_copy(update={"certificate_expires_unix_s": ends_unix_s}))
+    expires_unix_s = int(kit.certificate().valid_until.timestamp())
+    kit.write_site_file(
+        hospital.site_file().model_copy(update={"certificate_expires_unix_s": expires_unix_s})
+    )
     return kit
 
 
-def fetch_base_model(hospital: HospitalSettings, wanted: BaseModelSpec, at: Path | None) -> Path:
+def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path:
     """Take a task's base model into the cache, unless it is there; its folder. Raises InvalidInputError."""
-    if not model_cache.model_path(wanted.digest, hospital.model_cache).is_dir():
-        if (wanted.source.kind == "folder") != (at is not None):
+    if not model_cache.model_path(spec.digest, hospital.model_cache).is_dir():
+        if (spec.source.kind == "folder") != (at is not None):
             how = "get that folder from the task's author, and name it with" if at is None else "leave out"
-            raise InvalidInputError(f"the task's base model is {wanted.source}: {how} --at")
-        if (found := model_cache.add(wanted.source, hospital.model_cache, at)) != wanted.digest:
+            raise InvalidInputError(f"the task's base model is {spec.source}: {how} --at")
+        if (found := model_cache.add(spec.source, hospital.model_cache, at)) != spec.digest:
             raise InvalidInputError(
-                f"that is another model ({found}) than the task's ({wanted.digest}): remove "
+                f"that is another model ({found}) than the task's ({spec.digest}): remove "
                 f"{model_cache.model_path(found, hospital.model_cache)}, and ask the task's author"
             )
-    return model_cache.find(wanted, hospital.model_cache)
+    return model_cache.find(spec, hospital.model_cache)
 
 
 def missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:

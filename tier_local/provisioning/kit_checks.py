@@ -16,18 +16,18 @@ def check_certificate(kit: Kit, now: datetime) -> Check:
     """Whether the kit's certificate fits its key and is valid, and its authority's too."""
     name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:
-        own, authority = kit.certificate(), Certificate.read(kit.root_certificate_file)
+        own, ca = kit.certificate(), Certificate.read(kit.root_certificate_file)
         if not own.matches(kit.key_file):
             return failed(name, f"it is not that of the key {kit.key_file}: {renewal}")
     except InvalidInputError as error:
         return failed(name, str(error))
-    of_authority = check_certificate_validity(
+    ca_check = check_certificate_validity(
         "certificate of the network's authority",
-        *(authority.valid_from, authority.valid_until, now),
+        *(ca.valid_from, ca.valid_until, now),
         "the network needs a new authority, and every hospital a new certificate",
     )
-    found = check_certificate_validity(name, own.valid_from, own.valid_until, now, renewal)
-    return of_authority if found.state == "ok" and of_authority.state != "ok" else found
+    own_check = check_certificate_validity(name, own.valid_from, own.valid_until, now, renewal)
+    return ca_check if own_check.state == "ok" and ca_check.state != "ok" else own_check
 
 
 def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
@@ -43,19 +43,19 @@ def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
         socket.create_connection((host, port), _CONNECT_SECONDS) as plain,
         context.wrap_socket(plain, server_hostname=host) as connection,
     ):
-        shown = connection.getpeercert() or {}
-    begins, ends = (
-        datetime.fromtimestamp(ssl.cert_time_to_seconds(str(shown[end])), UTC)
+        certificate = connection.getpeercert() or {}
+    valid_from, valid_until = (
+        datetime.fromtimestamp(ssl.cert_time_to_seconds(str(certificate[end])), UTC)
         for end in ("notBefore", "notAfter")
     )
-    return begins, ends
+    return valid_from, valid_until
 
 
 def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
     """Whether the server answers, and with a certificate of the network's that is valid."""
     host, port = kit.server_address()
     try:
-        begins, ends = fetch_server_validity(kit)
+        valid_from, valid_until = fetch_server_validity(kit)
     except socket.gaierror as error:
         yield failed(
             "server", f"the name {host} is not known here ({error.strerror}): add it to DNS or /etc/hosts"
@@ -76,5 +76,5 @@ def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
     else:
         yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
         yield check_certificate_validity(
-            "certificate of the server", begins, ends, now, RENEWAL_HINTS[Role.SERVER]
+            "certificate of the server", valid_from, valid_until, now, RENEWAL_HINTS[Role.SERVER]
         )

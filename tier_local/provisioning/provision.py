@@ -81,14 +81,14 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
         "connection_security": "mtls",
         "server": {"host": server_host, "fed_learn_port": server_port, "admin_port": server_port},
     }
-    with _staging_folder(folder) as made:
-        (made / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
+    with _staging_folder(folder) as staging:
+        (staging / _PROFILE_FILE).write_text(json.dumps(profile, indent=2) + "\n")
         _run_nvflare(
-            made,
-            *("cert", "init", "--profile", str(made / _PROFILE_FILE), "-o", str(made)),
+            staging,
+            *("cert", "init", "--profile", str(staging / _PROFILE_FILE), "-o", str(staging)),
             *("--valid-days", str(CA_VALIDITY_DAYS)),
         )
-        made.rename(folder)
+        staging.rename(folder)
     return CertificateAuthority(folder, read_ca_fingerprint(folder))
 
 
@@ -130,15 +130,22 @@ def create_request(folder: Path, network: str, name: str, role: Role, server_por
         participant["role"] = "lead"
     if role is Role.SERVER:
         participant |= {"fed_learn_port": server_port, "admin_port": server_port}
-    with _staging_folder(folder) as made:
-        described = made / "participant.yaml"
-        described.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
-        said = _run_nvflare(
-            made, "cert", "request", "--participant", str(described), "--out", str(made), "--force"
+    with _staging_folder(folder) as staging:
+        participant_file = staging / "participant.yaml"
+        participant_file.write_text(json.dumps({"name": network, "participants": [participant]}) + "\n")
+        output = _run_nvflare(
+            staging,
+            "cert",
+            "request",
+            "--participant",
+            str(participant_file),
+            "--out",
+            str(staging),
+            "--force",
         )
         shutil.rmtree(folder, ignore_errors=True)
-        made.rename(folder)
-    return folder / Path(said["request_zip"]).name
+        staging.rename(folder)
+    return folder / Path(output["request_zip"]).name
 
 
 def read_request(request_file: Path) -> SigningRequest:
@@ -159,7 +166,7 @@ def sign_request(
     request_file: Path,
     name: str,
     key_fingerprint: str,
-    answer_file: Path,
+    signed_file: Path,
     days: int = CERTIFICATE_VALIDITY_DAYS,
 ) -> Path:
     """Sign the request of the participant with this name, whose key has the fingerprint that it told.
@@ -170,22 +177,24 @@ def sign_request(
         InvalidInputError: the request is for another name, or to be what only another may be; the key is another one;
             or NVFlare refuses the request.
     """
-    if not answer_file.name.endswith(SIGNED_SUFFIX):
-        raise InvalidInputError(f"{answer_file}: NVFlare wants the answer's name to end with {SIGNED_SUFFIX}")
-    asked = read_request(request_file)
-    if asked.name != name or asked.role is not _role_for_name(name, authority):
-        raise InvalidInputError(f"{request_file} asks to be the {asked.role} {asked.name}, not {name}")
-    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(asked.public_key_sha256):
+    if not signed_file.name.endswith(SIGNED_SUFFIX):
+        raise InvalidInputError(f"{signed_file}: NVFlare wants the answer's name to end with {SIGNED_SUFFIX}")
+    signing_request = read_request(request_file)
+    if signing_request.name != name or signing_request.role is not _role_for_name(name, authority):
         raise InvalidInputError(
-            f"the key in {request_file} has the fingerprint {asked.public_key_sha256}, "
+            f"{request_file} asks to be the {signing_request.role} {signing_request.name}, not {name}"
+        )
+    if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(signing_request.public_key_sha256):
+        raise InvalidInputError(
+            f"the key in {request_file} has the fingerprint {signing_request.public_key_sha256}, "
             f"not {key_fingerprint}; ask the requester again"
         )
     _run_nvflare(
         authority,
-        *("cert", "approve", str(request_file), "--ca-dir", str(authority), "--out", str(answer_file)),
+        *("cert", "approve", str(request_file), "--ca-dir", str(authority), "--out", str(signed_file)),
         *("--profile", str(authority / _PROFILE_FILE), "--valid-days", str(days), "--force"),
     )
-    return answer_file
+    return signed_file
 
 
 def _role_for_name(name: str, authority: Path) -> Role:
@@ -208,7 +217,7 @@ def check_site_name(name: str) -> None:
         raise InvalidInputError(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
 
 
-def install_kit(request_folder: Path, answer_file: Path, authority_fingerprint: str, kit_folder: Path) -> Kit:
+def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, kit_folder: Path) -> Kit:
     """Make the kit from the answer and the key that lies in ``request_folder``, or renew it.
 
     A kit that is there keeps all but its certificate and key.
@@ -217,12 +226,12 @@ def install_kit(request_folder: Path, answer_file: Path, authority_fingerprint: 
         InvalidInputError: the answer is by another authority, or not to this request.
     """
     with _staging_folder(kit_folder / "startup") as scratch:
-        made = _run_nvflare(
+        staging = _run_nvflare(
             request_folder,
-            *("package", str(answer_file), "--request-dir", str(request_folder)),
-            *("--workspace", str(scratch), "--fingerprint", _format_fingerprint(authority_fingerprint)),
+            *("package", str(signed_file), "--request-dir", str(request_folder)),
+            *("--workspace", str(scratch), "--fingerprint", _format_fingerprint(ca_fingerprint)),
         )
-        packaged = Kit.load(Path(made["output_dir"]))
+        packaged = Kit.load(Path(staging["output_dir"]))
         packaged.key_file.chmod(0o600)
         if (kit_folder / "startup").exists():
             _replace_credentials(packaged.folder, kit_folder)
@@ -240,13 +249,17 @@ def install_kit(request_folder: Path, answer_file: Path, authority_fingerprint: 
 def issue_kit(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
     """Make or renew the kit of a participant on the authority's own machine. Raises InvalidInputError."""
     requested = kit_folder / REQUEST_FOLDER
-    asked = create_request(
+    signing_request = create_request(
         requested, network, name, _role_for_name(name, authority), read_server_address(authority)[1]
     )
-    answer = sign_request(
-        authority, asked, name, read_request(asked).public_key_sha256, requested / SIGNED_FILE
+    signed = sign_request(
+        authority,
+        signing_request,
+        name,
+        read_request(signing_request).public_key_sha256,
+        requested / SIGNED_FILE,
     )
-    return install_kit(requested, answer, read_ca_fingerprint(authority), kit_folder)
+    return install_kit(requested, signed, read_ca_fingerprint(authority), kit_folder)
 
 
 @dataclass(frozen=True)
@@ -266,9 +279,10 @@ def provision_locally(
         InvalidInputError: there is an authority already, or NVFlare does not take a name or the address.
     """
     authority = create_ca(folder / "authority", network, host, port)
-    places = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
+    folder_names = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
     kits = {
-        name: issue_kit(authority.folder, network, name, folder / place) for name, place in places.items()
+        name: issue_kit(authority.folder, network, name, folder / folder_name)
+        for name, folder_name in folder_names.items()
     }
     return LocalFederation(authority, kits)
 
@@ -282,14 +296,14 @@ def admin_name(network: str) -> str:
 def _staging_folder(folder: Path) -> Iterator[Path]:
     """A private folder that can take the place of ``folder`` in one step; else it is removed."""
     make_output_folder(folder.parent)
-    made = folder.with_name(f".{folder.name}.new").absolute()
+    staging = folder.with_name(f".{folder.name}.new").absolute()
     # What a killed process left.
-    shutil.rmtree(made, ignore_errors=True)
-    made.mkdir(mode=0o700)
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(mode=0o700)
     try:
-        yield made
+        yield staging
     finally:
-        shutil.rmtree(made, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
 
 
 def _project_name(network: str) -> str:
@@ -311,21 +325,21 @@ def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
         raise InvalidInputError(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
     # The key first: a process that starts in between finds a pair that does not match, and says so.
     for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):
-        beside = target.with_name(f".{target.name}.new")
-        shutil.copy2(source, beside)
-        beside.replace(target)
+        temporary = target.with_name(f".{target.name}.new")
+        shutil.copy2(source, temporary)
+        temporary.replace(target)
 
 
 def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     """Run an ``nvflare`` command; what it says it made. Its record of what was signed goes to ``home``."""
     done = nvflare_commands.run(home, ["--format", "json", *arguments])
     try:
-        said = json.loads(done.output.strip().splitlines()[-1])
+        output = json.loads(done.output.strip().splitlines()[-1])
     except (ValueError, IndexError) as error:
         raise InvalidInputError(f"nvflare {arguments[0]} failed: {done.errors.strip()[-300:]}") from error
-    if done.exit_code != 0 or said.get("status") != "ok":
-        raise InvalidInputError(f"nvflare {arguments[0]}: {said.get('message', 'refused')}")
-    data: dict[str, Any] = said["data"]
+    if done.exit_code != 0 or output.get("status") != "ok":
+        raise InvalidInputError(f"nvflare {arguments[0]}: {output.get('message', 'refused')}")
+    data: dict[str, Any] = output["data"]
     return data
 
 

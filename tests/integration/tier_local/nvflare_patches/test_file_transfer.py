@@ -70,10 +70,10 @@ def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
     both.holder.close()
 
 
-def publish(wire: Any, data: bytes, folder: Path) -> FileReference:
+def publish(transport: Any, data: bytes, folder: Path) -> FileReference:
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
     file.write(data)
-    offered = wire.publish(file)
+    offered = transport.publish(file)
     assert isinstance(offered, FileReference)
     return offered
 

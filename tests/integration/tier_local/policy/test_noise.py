@@ -64,19 +64,19 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     parent = build_trap(spec, model_folder, text)
 
     def train(round_number: int) -> bytes:
-        wire = TransportDouble()
+        transport = TransportDouble()
         assignment = Assignment(
             kind="train",
             spec=spec.canonical_bytes().decode(),
             parent_digest=sha256_digest(spec.manifest.encode(parent)),
             round_number=round_number,
-            adapters={PARENT: publish_adapter(wire, spec.manifest, parent, tmp_path)},
+            adapters={PARENT: publish_adapter(transport, spec.manifest, parent, tmp_path)},
         )
-        said = handle_assignment(site, encode_assignment(assignment), wire)
+        said = handle_assignment(site, encode_assignment(assignment), transport)
         assert decode_failure(said) is None
         offered = decode_reply(said).adapter
         assert offered is not None
-        return spec.manifest.encode(fetch_adapter(wire, spec.manifest, offered, tmp_path))
+        return spec.manifest.encode(fetch_adapter(transport, spec.manifest, offered, tmp_path))
 
     first, second, retry = train(1), train(2), train(1)
     assert (first == second, first == retry) == (False, True)

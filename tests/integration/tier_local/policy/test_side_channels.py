@@ -110,15 +110,15 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
 
 
 def ask(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
-    wire = TransportDouble()
+    transport = TransportDouble()
     fields: Mapping[str, Any] = {
         "kind": kind,
         "spec": spec.canonical_bytes().decode(),
         "parent_digest": sha256_digest(spec.manifest.encode(parent)),
         "round_number": 1,
-        "adapters": {PARENT: publish_adapter(wire, spec.manifest, parent, site.data_folder.parent)},
+        "adapters": {PARENT: publish_adapter(transport, spec.manifest, parent, site.data_folder.parent)},
     }
-    return trainer.handle_assignment(site, encode_assignment(Assignment(**fields, **more)), wire)
+    return trainer.handle_assignment(site, encode_assignment(Assignment(**fields, **more)), transport)
 
 
 def line(text: str, label: str = "a") -> str:
@@ -195,9 +195,9 @@ def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path:
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
     counts = [decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records]
-    with consent.open_ledger(tmp_path / "state") as book:
+    with consent.open_ledger(tmp_path / "state") as ledger:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
-        book.withdraw(book.hash_records([first.messages]), 1)
+        ledger.withdraw(ledger.hash_records([first.messages]), 1)
     counts.append(decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records)
     assert counts == [(10, 10), (5, 10)]
 

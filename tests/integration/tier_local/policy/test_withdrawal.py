@@ -30,8 +30,8 @@ one_hospital.main(Path(sys.argv[1]), "builtin")
 def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_path: Path) -> None:
     turns = [{"role": "user", "content": "Who?"}, {"role": "assistant", "content": "Withdrawn."}]
     (tmp_path / "withdrawn.jsonl").write_text(json.dumps({"messages": turns}))
-    with consent.open_ledger(tmp_path / "state") as book:
-        book.withdraw(book.hash_records(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
+    with consent.open_ledger(tmp_path / "state") as ledger:
+        ledger.withdraw(ledger.hash_records(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
     # In a process of its own: a site limits the memory of the process that it works in.
     command = [sys.executable, "-c", WORK, str(tmp_path)]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
@@ -39,9 +39,9 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     lines = messages_by_line(tmp_path / "records" / "train.jsonl")
     trained, voted = map(json.loads, done.stdout.splitlines())
     assert [trained["records"]] == voted["sums"]["parent"]["records"] == [len(lines) - 1]
-    with consent.open_ledger(tmp_path / "state") as book:
-        assert [each.round_info.use for each in book.find_uses(book.hash_records([lines[1]]))] == [
+    with consent.open_ledger(tmp_path / "state") as ledger:
+        assert [each.round_info.use for each in ledger.find_uses(ledger.hash_records([lines[1]]))] == [
             "train",
             "evaluate",
         ]
-        assert book.find_uses(book.withdrawn_hashes()) == []
+        assert ledger.find_uses(ledger.withdrawn_hashes()) == []

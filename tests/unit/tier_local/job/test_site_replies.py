@@ -48,12 +48,12 @@ def make_job(kind: JobKind) -> JobFile:
     )
 
 
-def fetched(reply: Reply, wire: TransportDouble, folder: Path, kind: JobKind = "train") -> FetchedReply:
-    return fetch_reply(encode_reply(reply), make_job(kind), SPEC, folder, wire)
+def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKind = "train") -> FetchedReply:
+    return fetch_reply(encode_reply(reply), make_job(kind), SPEC, folder, transport)
 
 
-def offered(wire: TransportDouble, data: bytes) -> FileReference:
-    return wire.publish(io.BytesIO(data))
+def offered(transport: TransportDouble, data: bytes) -> FileReference:
+    return transport.publish(io.BytesIO(data))
 
 
 def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> StoredAdapter:
@@ -72,8 +72,10 @@ def failure_of(answer: FetchedReply) -> str:
 
 
 def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> None:
-    wire, tensors = TransportDouble(), make_tensors(1)
-    answer = fetched(Reply(adapter=offered(wire, MANIFEST.encode(tensors)), records=7), wire, tmp_path)
+    transport, tensors = TransportDouble(), make_tensors(1)
+    answer = fetched(
+        Reply(adapter=offered(transport, MANIFEST.encode(tensors)), records=7), transport, tmp_path
+    )
     assert answer.adapter is not None
     assert MANIFEST.encode(answer.adapter) == MANIFEST.encode(tensors)
     assert (answer.reply.records, len(answer.adapter)) == (7, len(tensors))
@@ -123,9 +125,9 @@ def broken(data: bytes, which: str) -> bytes:
 def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
     which: str, said: str, tmp_path: Path
 ) -> None:
-    wire = TransportDouble()
-    reply = Reply(adapter=offered(wire, broken(MANIFEST.encode(make_tensors(1)), which)))
-    assert said in failure_of(fetched(reply, wire, tmp_path))
+    transport = TransportDouble()
+    reply = Reply(adapter=offered(transport, broken(MANIFEST.encode(make_tensors(1)), which)))
+    assert said in failure_of(fetched(reply, transport, tmp_path))
 
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:

@@ -113,8 +113,8 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
     assert statuses() == {SPEC.digest: "approved", reseeded.digest: "pending"}
 
-    errand = build_job_context(hospital.site_file(), make_assignment(SPEC))
-    running = PolicyEnforcer(errand, hospital.policy_file, hospital.state_folder)
+    job_context = build_job_context(hospital.site_file(), make_assignment(SPEC))
+    running = PolicyEnforcer(job_context, hospital.policy_file, hospital.state_folder)
     running.admit(SPEC)
     assert run("revoke", SPEC.digest).exit_code == 0
     with pytest.raises(PolicyRefusalError) as caught:

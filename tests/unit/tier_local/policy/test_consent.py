@@ -38,9 +38,9 @@ def hospital(tmp_path: Path) -> Hospital:
 
 
 def admitted(hospital: Hospital, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
-    guard = hospital.guard(use, **changes)
-    guard.admit(hospital.spec)
-    return guard
+    enforcer = hospital.enforcer(use, **changes)
+    enforcer.admit(hospital.spec)
+    return enforcer
 
 
 def withdraw(hospital: Hospital, *options: str) -> Any:
@@ -84,13 +84,13 @@ def test_what_names_no_record_withdraws_none(hospital: Hospital, options: tuple[
 
 
 def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None:
-    guard = admitted(hospital)
-    records = guard.drop_withdrawn(RECORDS)
+    enforcer = admitted(hospital)
+    records = enforcer.drop_withdrawn(RECORDS)
     withdraw(hospital, "--line", "5")
     with pytest.raises(PolicyRefusalError) as refused:
-        guard.log_record_use(records, 1)
+        enforcer.log_record_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
-    assert guard.drop_withdrawn(RECORDS[2:]) == []
+    assert enforcer.drop_withdrawn(RECORDS[2:]) == []
 
 
 def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:

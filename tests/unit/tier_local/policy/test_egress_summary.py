@@ -18,21 +18,21 @@ from tier_local.rules import Rule
 
 
 def train(hospital: Hospital, seed: int) -> None:
-    guard = hospital.guard(round_number=seed)
-    guard.admit(hospital.spec)
-    guard.begin_work(10)
-    guard.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
+    enforcer = hospital.enforcer(round_number=seed)
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(10)
+    enforcer.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
 
 
 def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit()
     train(hospital, 1)
     rows = read_rows(hospital.state)
-    assert hospital.guard().export_summary() is None
+    assert hospital.enforcer().export_summary() is None
     hospital.permit(share_egress_summary=True)
     (tmp_path / "STOP").touch()
     with pytest.raises(PolicyRefusalError, match="kill_switch"):
-        hospital.guard().export_summary()
+        hospital.enforcer().export_summary()
     assert read_rows(hospital.state) == rows
 
 
@@ -41,7 +41,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     train(hospital, 1)
     hospital.now_unix_s += 60
     train(hospital, 2)
-    summary = hospital.guard().export_summary()
+    summary = hospital.enforcer().export_summary()
     assert summary is not None
     ((task,), budget) = summary.tasks, summary.budget
     assert [tuple(each.model_dump().values()) for each in task.departures] == [
@@ -56,7 +56,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     assert [(part.kind, part.digest) for part in logged.payloads] == [("summary", digest)]
 
     train(hospital.permit(share_egress_summary=True), 3)
-    summary = hospital.guard().export_summary()
+    summary = hospital.enforcer().export_summary()
     assert summary is not None
     assert summary.tasks[0].privacy is None, "one update without noise, and no ε holds"
 

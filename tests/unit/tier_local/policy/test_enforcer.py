@@ -69,18 +69,18 @@ def sums() -> SiteResult:
 
 def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> SiteResult:
     """A whole job; what left."""
-    guard = hospital.guard(round_number=round_number)
-    guard.admit(hospital.spec)
-    guard.begin_work(records)
-    guard.check_still_permitted()
-    return guard.release_result(PARENT, answer(seed))
+    enforcer = hospital.enforcer(round_number=round_number)
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(records)
+    enforcer.check_still_permitted()
+    return enforcer.release_result(PARENT, answer(seed))
 
 
 def evaluate(hospital: Hospital) -> SiteResult:
-    guard = hospital.guard("evaluate")
-    guard.admit(hospital.spec)
-    guard.begin_work(8)
-    return guard.release_result(PARENT, sums())
+    enforcer = hospital.enforcer("evaluate")
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(8)
+    return enforcer.release_result(PARENT, sums())
 
 
 def refused(call: Any, *arguments: Any) -> Rule:
@@ -121,28 +121,30 @@ def test_an_evaluation_is_written_down_too(hospital: Hospital) -> None:
 
 
 def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     (hospital.state / LOG_FILE).unlink()
-    assert refused(guard.release_result, PARENT, answer()) is Rule.EGRESS_LOG
+    assert refused(enforcer.release_result, PARENT, answer()) is Rule.EGRESS_LOG
 
 
 def test_a_site_without_a_policy_has_no_guard_and_one_with_it_does(hospital: Hospital) -> None:
-    errand = hospital.errand()
+    job_context = hospital.job_context()
     for is_simulated in (False, True):
-        guard = create_enforcer(errand, hospital.policy_file, hospital.state, is_simulated=is_simulated)
-        assert isinstance(guard, PolicyEnforcer)
-    assert isinstance(create_enforcer(errand, None, None, is_simulated=True), AllowAllEnforcer)
+        enforcer = create_enforcer(
+            job_context, hospital.policy_file, hospital.state, is_simulated=is_simulated
+        )
+        assert isinstance(enforcer, PolicyEnforcer)
+    assert isinstance(create_enforcer(job_context, None, None, is_simulated=True), AllowAllEnforcer)
 
 
 def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital) -> None:
-    guard = create_enforcer(hospital.errand(), None, None, is_simulated=False)
-    assert refused(guard.admit, hospital.spec) is Rule.POLICY_FILE
-    assert refused(guard.release_result, PARENT, answer()) is Rule.POLICY_FILE
-    assert "/srv" not in str(guard.redact_error(InvalidInputError("/srv/records line 7")))
+    enforcer = create_enforcer(hospital.job_context(), None, None, is_simulated=False)
+    assert refused(enforcer.admit, hospital.spec) is Rule.POLICY_FILE
+    assert refused(enforcer.release_result, PARENT, answer()) is Rule.POLICY_FILE
+    assert "/srv" not in str(enforcer.redact_error(InvalidInputError("/srv/records line 7")))
     hospital.policy_file.unlink()
-    assert refused(hospital.guard().admit, hospital.spec) is Rule.POLICY_FILE
+    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
 
 
 # Every rule, where it applies
@@ -177,7 +179,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
 )
 def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
     hospital.permit(**changes)
-    assert refused(hospital.guard().admit, hospital.spec) is rule
+    assert refused(hospital.enforcer().admit, hospital.spec) is rule
 
 
 @pytest.mark.parametrize(
@@ -189,27 +191,27 @@ def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], 
 )
 def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
     hospital.permit(**changes)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    assert refused(guard.begin_work, 24) is rule
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    assert refused(enforcer.begin_work, 24) is rule
     assert not (hospital.state / LOG_FILE).read_bytes(), "no step was begun"
 
 
 def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> None:
     hospital.permit(max_completion_tokens=20)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    assert guard.trainable_mask([20, 21, 0]) == [True, False, True]
-    assert guard.trainable_mask([21, 400]) == [False, False]
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    assert enforcer.trainable_mask([20, 21, 0]) == [True, False, True]
+    assert enforcer.trainable_mask([21, 400]) == [False, False]
     hospital.permit()
-    assert guard.trainable_mask([21, 400]) == [True, True]
+    assert enforcer.trainable_mask([21, 400]) == [True, True]
 
 
 def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_epochs_per_round=10))
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(2)  # batches of 2 at most: 10 steps are 10 epochs
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(2)  # batches of 2 at most: 10 steps are 10 epochs
 
 
 @pytest.mark.parametrize(
@@ -219,22 +221,22 @@ def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
 def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
     hospital: Hospital, changes: dict[str, Any]
 ) -> None:
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     hospital.permit(**changes)
-    refused(guard.release_result, PARENT, answer())
+    refused(enforcer.release_result, PARENT, answer())
     assert [row.entry.kind for row in rows(hospital)] == ["training"], "nothing has left"
 
 
 @pytest.mark.parametrize("moment", ["admit", "begin_work", "check_still_permitted", "release_result"])
 def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) -> None:
-    guard = hospital.guard()
+    enforcer = hospital.enforcer()
     steps: dict[str, Any] = {
-        "admit": lambda: guard.admit(hospital.spec),
-        "begin_work": lambda: guard.begin_work(24),
-        "check_still_permitted": guard.check_still_permitted,
-        "release_result": lambda: guard.release_result(PARENT, answer()),
+        "admit": lambda: enforcer.admit(hospital.spec),
+        "begin_work": lambda: enforcer.begin_work(24),
+        "check_still_permitted": enforcer.check_still_permitted,
+        "release_result": lambda: enforcer.release_result(PARENT, answer()),
     }
     for name, step in steps.items():
         if name == moment:
@@ -248,24 +250,25 @@ def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
     window = {"days": ["monday"], "start": "08:00", "end": "10:00"}
     hospital.permit(hours={"time_zone": "UTC", "windows": [window]})
     hospital.now_unix_s = unix_s("2026-06-01 09:59")
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
-    assert refused(guard.check_still_permitted) is Rule.HOURS
-    assert refused(guard.release_result, PARENT, answer()) is Rule.HOURS
+    assert refused(enforcer.check_still_permitted) is Rule.HOURS
+    assert refused(enforcer.release_result, PARENT, answer()) is Rule.HOURS
 
 
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
     approved = read_policy(hospital.policy_file).digest
-    hospital.guard(approved_policy_digest=approved).admit(hospital.spec)
+    hospital.enforcer(approved_policy_digest=approved).admit(hospital.spec)
     hospital.permit(min_records=2)
     assert (
-        refused(hospital.guard(approved_policy_digest=approved).admit, hospital.spec) is Rule.POLICY_CHANGED
+        refused(hospital.enforcer(approved_policy_digest=approved).admit, hospital.spec)
+        is Rule.POLICY_CHANGED
     )
     hospital.permit()
     (hospital.folder / "STOP").touch()
-    stopped = hospital.guard(approved_policy_digest=approved)
+    stopped = hospital.enforcer(approved_policy_digest=approved)
     assert refused(stopped.admit, hospital.spec) is Rule.KILL_SWITCH, "stopping changes no digest"
 
 
@@ -275,12 +278,12 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
 def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_day=25))
     for _ in range(2):
-        guard = hospital.guard()
-        guard.admit(hospital.spec)
-        guard.begin_work(24)  # and then the process dies
-    assert refused(hospital.guard().admit, hospital.spec) is Rule.STEPS_PER_DAY
+        enforcer = hospital.enforcer()
+        enforcer.admit(hospital.spec)
+        enforcer.begin_work(24)  # and then the process dies
+    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_DAY
     hospital.now_unix_s += DAY_S
-    hospital.guard().admit(hospital.spec)
+    hospital.enforcer().admit(hospital.spec)
 
 
 def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital: Hospital) -> None:
@@ -288,13 +291,13 @@ def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital:
     train(hospital)
     train(hospital)
     hospital.now_unix_s += 1000 * DAY_S
-    assert refused(hospital.guard().admit, hospital.spec) is Rule.STEPS_PER_TASK
-    hospital.guard().admit(make_spec(seed=2))
+    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_TASK
+    hospital.enforcer().admit(make_spec(seed=2))
 
 
 def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_day=15))
-    one, other = hospital.guard(), hospital.guard()
+    one, other = hospital.enforcer(), hospital.enforcer()
     one.admit(hospital.spec)
     other.admit(hospital.spec)
     one.begin_work(24)
@@ -312,8 +315,8 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
     train(hospital, seed=3)
     assert {row.entry.time_unix_s for row in rows(hospital)} == {NOON_UNIX_S}, "rows never go back"
     hospital.now_unix_s -= 1
-    assert refused(hospital.guard().admit, hospital.spec) is Rule.CLOCK
-    assert refused(hospital.guard("evaluate").admit, hospital.spec) is Rule.CLOCK
+    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.CLOCK
+    assert refused(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.CLOCK
 
 
 # Privacy
@@ -343,7 +346,7 @@ def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
 
 def test_withheld_figures_refuse_an_evaluation(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
-    assert refused(hospital.guard("evaluate").admit, hospital.spec) is Rule.METRICS
+    assert refused(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.METRICS
 
 
 def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
@@ -353,13 +356,13 @@ def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
     next_round = "0x" + "33" * 32
     for moment in (hospital.now_unix_s, unix_s("2027-01-01 00:00")):  # a New Year brings nothing
         hospital.now_unix_s = moment
-        guard = hospital.guard(parent_digest=next_round)
-        assert refused(guard.admit, hospital.spec) is Rule.PRIVACY_BUDGET
+        enforcer = hospital.enforcer(parent_digest=next_round)
+        assert refused(enforcer.admit, hospital.spec) is Rule.PRIVACY_BUDGET
     train(hospital, 9, round_number=10)  # a retry
-    guard = hospital.guard(round_number=11)
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
-    assert refused(guard.release_result, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
+    enforcer = hospital.enforcer(round_number=11)
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
+    assert refused(enforcer.release_result, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
     hospital.now_unix_s = NOON_UNIX_S + 365 * DAY_S
     train(hospital, 11)
 
@@ -382,16 +385,16 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
         pass
 
     hospital.permit(privacy=FLOOR)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
 
     def dies(*_: object) -> None:
         raise Killed
 
     monkeypatch.setattr("tier_local.policy.egress.atomic_write", dies)
     with pytest.raises(Killed):
-        guard.release_result(PARENT, answer())
+        enforcer.release_result(PARENT, answer())
     monkeypatch.undo()
     train(hospital)
     spent = [
@@ -402,19 +405,19 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
 
 def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
-    assert refused(guard.release_result, PARENT, answer()) is Rule.PRIVACY_BUDGET
+    assert refused(enforcer.release_result, PARENT, answer()) is Rule.PRIVACY_BUDGET
 
 
 def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     hospital.permit(privacy=FLOOR)
-    left = guard.release_result(PARENT, answer())
+    left = enforcer.release_result(PARENT, answer())
     assert left.metrics == {}
     assert (left.adapter["layer.a"] != answer().adapter["layer.a"]).any()  # type: ignore[index]
 
@@ -424,11 +427,11 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
 
 def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     hospital.permit(min_records=1000, share_error_messages=False)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
     with pytest.raises(PolicyRefusalError) as caught:
-        guard.begin_work(24)
-    said = guard.redact_error(caught.value)
+        enforcer.begin_work(24)
+    said = enforcer.redact_error(caught.value)
     assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
     assert "24" in (hospital.state / "site.log").read_text()
     assert "24" not in str(said)
@@ -450,10 +453,10 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
 def test_words_leave_only_where_logs_may(
     hospital: Hospital, error: InnerRoundError, kind: type[InnerRoundError]
 ) -> None:
-    guard = hospital.guard()
-    assert guard.redact_error(error) is error
+    enforcer = hospital.enforcer()
+    assert enforcer.redact_error(error) is error
     hospital.permit(share_error_messages=False)
-    said = guard.redact_error(error)
+    said = enforcer.redact_error(error)
     assert type(said) is kind
     assert str(error) not in str(said)
     assert str(error) in (hospital.state / "site.log").read_text()
@@ -461,14 +464,14 @@ def test_words_leave_only_where_logs_may(
 
 def test_without_a_policy_no_words_leave(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    said = hospital.guard().redact_error(InvalidInputError("/srv/records line 7"))
+    said = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
     assert "/srv" not in str(said)
 
 
 def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
-    said = hospital.guard().redact_error(InvalidInputError("/srv/records line 7"))
+    said = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
     assert isinstance(said, PolicyRefusalError)
     assert said.rule is Rule.EGRESS_LOG
 
@@ -489,9 +492,9 @@ def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> Non
 
 
 def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: Hospital) -> None:
-    guard = hospital.guard()
-    assert refused(guard.begin_work, 24) is Rule.TASKS
-    assert refused(guard.release_result, PARENT, answer()) is Rule.TASKS
+    enforcer = hospital.enforcer()
+    assert refused(enforcer.begin_work, 24) is Rule.TASKS
+    assert refused(enforcer.release_result, PARENT, answer()) is Rule.TASKS
 
 
 # Memory

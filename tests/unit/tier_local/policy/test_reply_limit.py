@@ -17,15 +17,15 @@ from tier_local.training.scoring import StratumSums
 
 def opened(hospital: Hospital) -> PolicyEnforcer:
     """A new process's guard, after it has counted the records."""
-    guard = hospital.guard("evaluate")
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
-    return guard
+    enforcer = hospital.enforcer("evaluate")
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
+    return enforcer
 
 
-def vote(guard: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
+def vote(enforcer: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
     sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
-    guard.release_result(make_tensors(1), SiteResult(sums={"parent": sums}))
+    enforcer.release_result(make_tensors(1), SiteResult(sums={"parent": sums}))
 
 
 def counted(hospital: Hospital) -> list[str]:
@@ -37,15 +37,15 @@ def counted(hospital: Hospital) -> list[str]:
 
 def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=3, share_egress_summary=True)
-    hospital.guard().redact_error(ModelNotFoundError("before any record was opened"))
-    guard = opened(hospital)
-    vote(guard)
-    guard.export_summary()
+    hospital.enforcer().redact_error(ModelNotFoundError("before any record was opened"))
+    enforcer = opened(hospital)
+    vote(enforcer)
+    enforcer.export_summary()
     opened(hospital).log_dry_run()
     opened(hospital).redact_error(JobFailedError("in the work"))
     assert counted(hospital) == ["loss_sums", "dry_run", "failure"]
     with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
-        hospital.guard().admit(hospital.spec)
+        hospital.enforcer().admit(hospital.spec)
     hospital.now_unix_s += DAY_S
     vote(opened(hospital))
 
@@ -73,6 +73,6 @@ def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) 
 
 @pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
 def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
-    guard = opened(Hospital(tmp_path).permit(min_group_records=5))
+    enforcer = opened(Hospital(tmp_path).permit(min_group_records=5))
     with pytest.raises(PolicyRefusalError, match=Rule.MIN_RECORDS.value):
-        vote(guard, records, pooled)
+        vote(enforcer, records, pooled)

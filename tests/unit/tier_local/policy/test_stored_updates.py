@@ -27,13 +27,15 @@ def hospital(tmp_path: Path) -> Hospital:
     return Hospital(tmp_path).permit(privacy=PRIVACY)
 
 
-def reply(hospital: Hospital, trained: Tensors = PARENT, parent: Tensors = PARENT, **errand: Any) -> bytes:
+def reply(
+    hospital: Hospital, trained: Tensors = PARENT, parent: Tensors = PARENT, **job_context: Any
+) -> bytes:
     """Return the adapter that leaves when a new process has trained `trained`."""
-    guard = hospital.guard(**errand)
-    guard.admit(hospital.spec)
-    guard.drop_withdrawn(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
-    guard.begin_work(24)
-    return MANIFEST.encode(guard.release_result(parent, SiteResult(adapter=trained)).adapter or {})
+    enforcer = hospital.enforcer(**job_context)
+    enforcer.admit(hospital.spec)
+    enforcer.drop_withdrawn(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
+    enforcer.begin_work(24)
+    return MANIFEST.encode(enforcer.release_result(parent, SiteResult(adapter=trained)).adapter or {})
 
 
 def charges(hospital: Hospital) -> list[float]:
@@ -79,8 +81,8 @@ def test_new_noise_is_charged_even_if_rounding_gives_the_same_bytes(hospital: Ho
 def test_an_update_from_before_a_withdrawal_is_never_resent(hospital: Hospital) -> None:
     before = reply(hospital)
     record = read_records(hospital.folder / "train.jsonl", hospital.spec.data)[0]
-    with consent.open_ledger(hospital.state) as book:
-        book.withdraw(book.hash_records([record.messages]), 0)
+    with consent.open_ledger(hospital.state) as ledger:
+        ledger.withdraw(ledger.hash_records([record.messages]), 0)
     after = reply(hospital)
     assert (after != before, reply(hospital) == after) == (True, True)
     assert charges(hospital) == [1.0, 1.0, 0.0]
@@ -95,13 +97,13 @@ def test_an_update_that_was_stored_but_not_logged_is_charged_at_the_retry(
     def die(*_: object) -> None:
         raise Killed
 
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
     with monkeypatch.context() as patch:
         patch.setattr(EgressLog, "append", die)
         with pytest.raises(Killed):
-            guard.release_result(PARENT, SiteResult(adapter=PARENT))
+            enforcer.release_result(PARENT, SiteResult(adapter=PARENT))
     (stored,) = (hospital.state / UPDATES_FOLDER).iterdir()
     assert reply(hospital) == stored.read_bytes()
     assert charges(hospital) == [1.0]

@@ -26,8 +26,8 @@ def make_records(*counts: int) -> list[Record]:
 
 def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
     """The records behind each sum of a vote. Opens the book anew, as a restarted site does."""
-    with consent.open_ledger(folder) as book:
-        selected = select_records(book, records, DATA, MIN_RECORDS)
+    with consent.open_ledger(folder) as ledger:
+        selected = select_records(ledger, records, DATA, MIN_RECORDS)
     found: dict[int, set[Record]] = {}
     for index, is_pooled in selected.items():
         found.setdefault(POOL if is_pooled else records[index].stratum, set()).add(records[index])
