@@ -108,7 +108,7 @@ _USUAL = AppOptions()
 
 
 def create_app(
-    records: Database,
+    database: Database,
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
@@ -121,20 +121,20 @@ def create_app(
     Without an ``outlet`` there are no webhooks; without ``contract_signers`` only keys sign.
     """
     outlet = outlet or WebhookOutlet()
-    services = build_services(records, artifacts, deployment, clock, outlet, options, contract_signers)
+    services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
     audit_log, throttle = services[AuditService], services[Throttle]
     # The API's description is served behind a token; the interactive pages would load foreign scripts.
     app = FastAPI(openapi_url=None, lifespan=_running(audit_log))
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
-    app.state.metrics = Metrics(HubCollector(records, artifacts, services[EventFeed], clock))
+    app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
     problems.install(app)
     app.openapi = cache(describe_app)  # type: ignore[method-assign]
     for router in (*_ROUTERS, _own_router):
         # Not ``include_router``: it would describe every route a second time, in the first requests.
         app.router.routes.extend(router.routes)
     _add_dashboard_on_demand(app)
-    app.add_middleware(ResponseCache, records=records, clock=clock, throttle=throttle)
+    app.add_middleware(ResponseCache, database=database, clock=clock, throttle=throttle)
     app.add_middleware(DeadlineMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(HeadLimitMiddleware)

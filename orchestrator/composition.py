@@ -63,13 +63,13 @@ def build_services(
     contract_signers: ContractSigners | None,
 ) -> Services:
     """The services over given adapters."""
-    records = AuditedRecords(unaudited, clock)
-    tokens, throttle = TokenService(records, clock), Throttle(options.limits)
+    database = AuditedRecords(unaudited, clock)
+    tokens, throttle = TokenService(database, clock), Throttle(options.limits)
     signatures = SignatureService(contract_signers, throttle)
-    actions = GovernanceActionService(records, artifacts, deployment, clock, signatures)
+    actions = GovernanceActionService(database, artifacts, deployment, clock, signatures)
     allowance = GasAllowance(options.node_gas_daily)
     return Services(
-        records,
+        database,
         clock,
         tokens,
         options,
@@ -79,26 +79,26 @@ def build_services(
         # What strangers cause without being let in is no deed: attempts have audit rows of their own.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
-        ModelService(records, artifacts),
-        DraftService(records, artifacts, actions),
-        EvidenceService(records, artifacts, deployment),
-        EventFeed(records, tokens.filter_valid),
+        ModelService(database, artifacts),
+        DraftService(database, artifacts, actions),
+        EvidenceService(database, artifacts, deployment),
+        EventFeed(database, tokens.filter_valid),
         ArtifactService(
-            records, artifacts, Grants(records, artifacts, tokens), clock, options.artifact_daily_bytes
+            database, artifacts, Grants(database, artifacts, tokens), clock, options.artifact_daily_bytes
         ),
-        MessageService(records, artifacts, deployment, clock, signatures, allowance),
-        PolicyService(records, clock),
-        StatusService(records, clock),
-        WithdrawalService(records, clock),
-        SessionService(records, clock),
-        PeopleService(records, clock),
-        CommentService(records, clock),
-        AuditSelfCheck(records, clock),
+        MessageService(database, artifacts, deployment, clock, signatures, allowance),
+        PolicyService(database, clock),
+        StatusService(database, clock),
+        WithdrawalService(database, clock),
+        SessionService(database, clock),
+        PeopleService(database, clock),
+        CommentService(database, clock),
+        AuditSelfCheck(database, clock),
         deployment,
-        EnrolmentService(records, deployment, clock, signatures, actions),
-        EvaluationService(records, clock),
-        IdempotencyService(records, clock),
-        WebhookService(records, outlet.receivers, outlet.key, clock),
+        EnrolmentService(database, deployment, clock, signatures, actions),
+        EvaluationService(database, clock),
+        IdempotencyService(database, clock),
+        WebhookService(database, outlet.receivers, outlet.key, clock),
     )
 
 
@@ -142,8 +142,8 @@ def open_outlet(settings: Settings) -> WebhookOutlet:
     )
 
 
-def build_deliveries(records: Database, outlet: WebhookOutlet, clock: Clock) -> WebhookDeliveries | None:
+def build_deliveries(database: Database, outlet: WebhookOutlet, clock: Clock) -> WebhookDeliveries | None:
     """What delivers webhooks; None without a key."""
     if outlet.key is None:
         return None
-    return WebhookDeliveries(records, outlet.receivers, outlet.key, clock)
+    return WebhookDeliveries(database, outlet.receivers, outlet.key, clock)

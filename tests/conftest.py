@@ -167,4 +167,4 @@ def story(tmp_path: Path) -> Iterator["Story"]:
 
     story = Story(tmp_path)
     yield story
-    story.records.close()
+    story.database.close()

@@ -87,8 +87,8 @@ def is_worker_running(settings: Settings) -> bool:
     """Whether a worker holds the lease. Raises RecordsUnavailable."""
     with (
         acting_as(find_service_user(settings)),
-        closing(open_database(settings)) as records,
-        records.read() as unit,
+        closing(open_database(settings)) as database,
+        database.read() as unit,
     ):
         lease = unit.get(Lease, ONLY_ROW)
         return lease is not None and lease.expires_unix_s > time.time()
@@ -136,14 +136,14 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
 def _check_database(settings: Settings) -> Checks:
     with acting_as(find_service_user(settings)):
         require_schema(settings)
-        with closing(open_database(settings)) as records:
-            with records.write() as unit:
+        with closing(open_database(settings)) as database:
+            with database.write() as unit:
                 unit.merge(Lease("doctor", 0, 0, id=ONLY_ROW + 1))
                 unit.flush()
                 unit.delete(unit.get(Lease, ONLY_ROW + 1))
                 warning = check_token_expiry(unit, int(time.time()))
             yield ok("database", f"{'SQLite' if sqlite_file(settings) else 'PostgreSQL'} takes a row")
-            tokens, file = TokenService(records, SystemClock()), settings.token_folder / "admin"
+            tokens, file = TokenService(database, SystemClock()), settings.token_folder / "admin"
             if not file.exists() or tokens.authenticate(file.read_text().strip()) is None:
                 warning = (
                     f"{file} holds no good token: if you need one, remove it and run `collegium hub init`"
@@ -227,9 +227,9 @@ def _check_proxy(settings: Settings) -> Checks:
 def _check_coordinator(settings: Settings) -> Checks:
     token = require_setting(settings.coordinator_token_file, "coordinator_token_file")
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
-    with acting_as(find_service_user(settings)), closing(open_database(settings)) as records:
+    with acting_as(find_service_user(settings)), closing(open_database(settings)) as database:
         # What the worker would do first.
-        TokenService(records, SystemClock()).keep_coordinator(token)
+        TokenService(database, SystemClock()).keep_coordinator(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
         raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
     read = (

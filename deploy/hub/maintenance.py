@@ -48,7 +48,7 @@ class Maintenance:
     """Renews the coordinator's token, and keeps Flower's keys and the notices; for the lease's holder."""
 
     settings: Settings
-    records: Database
+    database: Database
     clock: Clock
     store: ArtifactStore
     chain: Rpc
@@ -92,7 +92,7 @@ class Maintenance:
         return is_due
 
     def _check(self, subject: str, now_unix_s: int) -> str | None:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)
@@ -118,7 +118,7 @@ class Maintenance:
         home, token_file, nodes = self.settings.flower_home, self.settings.coordinator_token_file, None
         try:
             if token_file is not None:
-                TokenService(AuditedRecords(self.records, self.clock), self.clock).keep_coordinator(
+                TokenService(AuditedRecords(self.database, self.clock), self.clock).keep_coordinator(
                     token_file
                 )
             nodes = None if home is None else fetch_superlink_nodes(home)
@@ -144,7 +144,7 @@ class Maintenance:
 
     def _sync_flower_keys(self, home: Path, known: SuperLinkNodes) -> None:
         """Register admitted nodes' keys; remove those of dismissed ones, also during a round."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
             approved = select(EnrolmentRecord).filter_by(status="approved")
             wanted = {
@@ -177,11 +177,11 @@ class Maintenance:
         return sum(nodes is not None and nodes.is_online(node) for node in task.approved)
 
     def _set_alert(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             if notices(unit).get(subject) == message:
                 return
         logger.warning("%s%s", message or f"{subject}: all is well again", f" ({cause})" if cause else "")
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.execute(delete(Notice).filter_by(subject=subject))
             unit.add_all([Notice(subject, message)] if message else [])
 

@@ -147,7 +147,7 @@ def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) ->
 
 def _revoke_credentials(settings: Settings) -> list[str]:
     """Delete every credential, because any may have been revoked since the backup; return what to do next."""
-    with closing(open_database(settings)) as records, records.write() as unit:
+    with closing(open_database(settings)) as database, database.write() as unit:
         query = select(PersonRecord).filter_by(way="passkey").order_by(PersonRecord.id)
         users = [f"{person.name} ({person.role})" for person in unit.scalars(query)]
         # Only the host: the path of a webhook's URL often holds the receiver's secret.
@@ -173,20 +173,20 @@ def _revoke_credentials(settings: Settings) -> list[str]:
 def _catch_up(settings: Settings, backup: BackupManifest) -> None:
     """Index the chain before the hub can start, or a dismissed network could sign in until the worker has."""
     reader = open_reader(EndpointPool(settings.chain_rpc_urls()), backup.deployment)
-    with closing(open_database(settings)) as records:
-        Indexer(records, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
+    with closing(open_database(settings)) as database:
+        Indexer(database, reader, SystemClock(), backup.deployment.block, settings.confirmations).run_once()
 
 
 def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) -> Gap | None:
     """Join the audit log to its anchors, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
-    with closing(open_database(settings)) as records:
-        with records.read() as unit:
+    with closing(open_database(settings)) as database:
+        with database.read() as unit:
             senders = {relayer, *unit.scalars(select(TransactionRow.sender).distinct())}
         epoch = max(
             chain.read_anchored_epochs(settings, sorted(senders)), key=lambda each: each.last, default=None
         )
-        with records.write() as unit:
+        with database.write() as unit:
             unit.execute(delete(Lease))
             last, closed, gap = unit[AuditRepository].last(), unit[AuditRepository].last_epoch(), None
             if epoch is not None and (closed is None or closed.first <= epoch.last):

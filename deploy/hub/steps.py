@@ -143,12 +143,12 @@ def ensure_tokens(settings: Settings) -> Progress:
         SystemClock(),
     )
     with acting_as(find_service_user(settings)), closing(open_database(settings)) as plain:
-        records = AuditedRecords(plain, clock)
-        tokens = TokenService(records, clock)
+        database = AuditedRecords(plain, clock)
+        tokens = TokenService(database, clock)
         for role in ("admin", "auditor"):
             if not (file := settings.token_folder / role).exists():
                 with attempting(attempt_here("first_token")):
-                    with records.write() as unit:
+                    with database.write() as unit:
                         # Replacing an expired token is no revocation: what was created with it stays.
                         remove_expired(unit, TokenRecord, clock.now_unix_s())
                         query = select(TokenRecord).filter_by(name=f"first {role}", issued_by="the hub")

@@ -36,7 +36,7 @@ def _build_worker_with_maintenance(settings: Settings) -> Worker:
             Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
         )
         upkeep = Maintenance(
-            settings, outbox.records, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
+            settings, outbox.database, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
         )
         built.upkeep = upkeep.run_once
         built.reconciler = replace(built.reconciler, can_play=upkeep.may_request)

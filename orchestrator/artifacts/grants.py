@@ -33,7 +33,7 @@ MAX_FILES = 4
 class Grants:
     """Gives grants, and holds uploads to them."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     tokens: TokenService
 
@@ -48,7 +48,7 @@ class Grants:
             Conflict: it is closed.
             NotAllowed: it has not drawn the node.
         """
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             state, terms = round_of_unit(unit, task, round_number), task_of_unit(unit, task).terms
         if state.phase.closed:
             raise Conflict(f"round {round_number} of task {task} is closed", code="wrong_phase")
@@ -59,7 +59,7 @@ class Grants:
             adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
             max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
         order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=LASTS_S)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             files = []
             if (last := unit.get(Grant, (task, node))) is not None:
                 unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=GRANT))
@@ -76,7 +76,7 @@ class Grants:
             NotAllowed: the token is no proposer's grant, or the node has begun its files for the round.
             TooLarge: the file is larger than an adapter, or does not say how large it is.
         """
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
             if principal.name != GRANT or grant is None or not grant.max_bytes:
                 raise NotAllowed("a node stores files only with the grant of a proposer", code="no_grant")

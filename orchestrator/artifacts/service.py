@@ -23,7 +23,7 @@ UPLOAD = "put_artifact"
 class ArtifactService:
     """The store behind the API."""
 
-    records: Database
+    database: Database
     store: ArtifactStore
     grants: Grants
     clock: Clock
@@ -57,7 +57,7 @@ class ArtifactService:
     def _require_allowance(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
         """Before anything is stored. A day's last artifact may go beyond it: only the store judges sizes."""
         now_unix_s = self.clock.now_unix_s()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
             require_changes_within(usage.changes + 1, principal.role, now_unix_s)
             require_within(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
@@ -70,11 +70,11 @@ class ArtifactService:
         Also of one that is there already when the log does not say so: whoever stored it died before.
         """
         if not is_new:
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 if unit[AuditRepository].tells_of(UPLOAD, logged_digest(digest)):
                     return
         size_bytes = self.store.size_bytes(digest)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit[UsageRepository].today(principal.account, self.clock.now_unix_s()).stored_bytes += size_bytes
             unit.note_change()
 
@@ -86,7 +86,7 @@ class ArtifactService:
             NotFound: it is not stored.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 is_public = unit[ProjectionRepository].digest_is_named(digest)
             if not is_public:
                 # Said for unknown digests too: what is stored is nobody's business before it is public.

@@ -29,7 +29,7 @@ _STRANGERS_WAIT_S = 24 * 3600
 class AuditAnchoring:
     """An epoch ends ``epoch_s`` after its first row; with ``epoch_rows`` or more, after a quarter of that."""
 
-    records: Database
+    database: Database
     clock: Clock
     epoch_s: int
     epoch_rows: int
@@ -37,15 +37,15 @@ class AuditAnchoring:
     def run_once(self) -> Intent | None:
         """Close the epoch that is due, if one is, and have its root put on chain; or ask for it again."""
         now_unix_s = self.clock.now_unix_s()
-        write_counts(self.records, now_unix_s)
-        with self.records.read() as unit:
+        write_counts(self.database, now_unix_s)
+        with self.database.read() as unit:
             last = unit[AuditRepository].last_epoch()
             if last is not None and not _is_anchored(unit, last):
                 return self._ask_again(last, now_unix_s)
             epoch = self._due(unit, last, now_unix_s)
         if epoch is None:
             return None
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit[AuditRepository].last_epoch() != last:
                 return None  # another worker was faster
             unit.add(epoch)
@@ -74,7 +74,7 @@ class AuditAnchoring:
         return known is not None and now_unix_s >= known.time_unix_s + self.epoch_s
 
     def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             intent = unit[OutboxRepository].by_key(anchor_key(epoch))
             if intent is not None and may_ask_again(intent, now_unix_s):
                 return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)

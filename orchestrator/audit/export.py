@@ -17,15 +17,15 @@ def last_row_number(unit: UnitOfWork) -> int:
     return unit.scalar(select(func.max(AuditRowRow.number))) or 0
 
 
-def log_pieces(records: Database, last: int | None = None) -> Generator[bytes]:
+def log_pieces(database: Database, last: int | None = None) -> Generator[bytes]:
     """The rows up to a number, or up to the newest. No unit is open while a slow reader is waited for."""
     if last is None:
-        with records.read() as unit:
+        with database.read() as unit:
             last = last_row_number(unit)
     query = select(AuditRowRow.__table__).order_by(AuditRowRow.number).limit(_PIECE_ROWS)
     query = rest = query.where(AuditRowRow.number <= last)
     while True:
-        with records.read() as unit:
+        with database.read() as unit:
             rows = unit.execute(rest).mappings().all()
         if not rows:
             return

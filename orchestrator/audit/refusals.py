@@ -46,7 +46,7 @@ class _Waiting:
 class RefusalLog:
     """Refusals of one process."""
 
-    records: Database
+    database: Database
     clock: Clock
     monotonic_s: Callable[[], float] = time.monotonic
     _waiting: dict[str, _Waiting] = field(default_factory=dict)
@@ -94,19 +94,19 @@ class RefusalLog:
             self._waiting = {kind: replace(each, count=0) for kind, each in self._waiting.items()}
             self._write_again_s = now_s + _WRITE_EVERY_S
         if due:
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 for each in due:
                     _count(unit, each, self.clock.now_unix_s())
 
 
-def write_counts(records: Database, now_unix_s: int) -> None:
+def write_counts(database: Database, now_unix_s: int) -> None:
     """Write a row for each kind whose window is over and that was refused again in it."""
     is_over = RefusalCount.since_unix_s <= now_unix_s - WINDOW_S
     over = select(RefusalCount).where(is_over).order_by(RefusalCount.since_unix_s, RefusalCount.kind)
-    with records.read() as unit:
+    with database.read() as unit:
         if unit.scalar(over.limit(1)) is None:
             return
-    with records.write() as unit:
+    with database.write() as unit:
         for counted in unit.scalars(over.limit(_MAX_AT_A_TIME)).all():
             unit.delete(counted)
             if counted.more:

@@ -56,7 +56,7 @@ def list_audit_rows(
         principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
     )
     listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return listing.answer(page_of_log(unit, paging.after(listing), paging.limit, wanted))
 
 

@@ -31,34 +31,34 @@ EVERY_S = 5.0
 class AuditSelfCheck:
     """Goes from the first row to the newest once a day, and follows new rows in between."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def run_once(self) -> None:
         """Check the next slice, if there is one."""
         now_unix_s = self.clock.now_unix_s()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             before = _stored(unit)
             is_due = now_unix_s >= before.begun_unix_s + DAY_S
             check = _anew(before, now_unix_s) if is_due else replace(before)
             if check.fault is None:
                 _advance(unit, check)
         if check != before:
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 # Not if somebody has asked meanwhile to begin anew.
                 if _stored(unit) == before:
                     _store(unit, replace(check, checked_unix_s=now_unix_s))
 
     def begin_anew(self) -> AuditStateResponse:
         """Have the worker begin at the first row."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             _store(unit, _anew(_stored(unit), self.clock.now_unix_s()))
             unit.note_change()
         return self.state()
 
     def state(self) -> AuditStateResponse:
         """How long the log is, how much of it is sealed, and what the check has found so far."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             check = _stored(unit)
             newest, epoch = unit[AuditRepository].last(), unit[AuditRepository].last_epoch()
             intent = None if epoch is None else unit[OutboxRepository].by_key(anchor_key(epoch))

@@ -44,21 +44,21 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
 class AuditedRecords:
     """``Database`` whose writing units end with a row of the audit log, when they changed something."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that sees one consistent state and changes nothing."""
-        return self.records.read()
+        return self.database.read()
 
     def version(self) -> int | None:
         """A number that changes whenever anything is written; None when that cannot be told at once."""
-        return self.records.version()
+        return self.database.version()
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed at the end of its block, its row with it, or undone by an error."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             yield unit
             record_change(unit, self.clock.now_unix_s())
 
@@ -67,7 +67,7 @@ class AuditedRecords:
 class AuditService:
     """Writes refusals, and reads the log."""
 
-    records: Database
+    database: Database
     """Those without the log's own bookkeeping."""
     clock: Clock
     refusals: RefusalLog

@@ -122,8 +122,8 @@ def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_da
         from orchestrator.composition import open_database
 
         settings = load_hub_settings()
-        with as_hub_user(settings), closing(open_database(settings)) as records:
-            file.writelines(log_pieces(records))
+        with as_hub_user(settings), closing(open_database(settings)) as database:
+            file.writelines(log_pieces(database))
     elif url is None and load_local_settings() is None:
         raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")
     else:

@@ -49,10 +49,10 @@ def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
     try:
         with (
             as_hub_user(settings),
-            closing(open_database(settings)) as records,
+            closing(open_database(settings)) as database,
             attempting(attempt_here("dashboard_link")),
         ):
-            people = PeopleService(AuditedRecords(records, clock), clock)
+            people = PeopleService(AuditedRecords(database, clock), clock)
             return people.link_from_here(name, is_new_admin=is_new_admin)
     except (NotFound, Conflict) as error:
         raise bad_input(str(error), error.code) from error

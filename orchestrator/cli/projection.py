@@ -68,11 +68,11 @@ def rebuild(
     if settings.user is None:
         require_root_only(replica_file)
     with as_hub_user(settings), _open_repair(settings, replica_file) as repair:
-        clock, records = SystemClock(), repair.records
-        lease = WorkerLease(records, clock, _LEASE_HOLDER, max(settings.lease_s, _MAX_SWAP_S))
+        clock, database = SystemClock(), repair.database
+        lease = WorkerLease(database, clock, _LEASE_HOLDER, max(settings.lease_s, _MAX_SWAP_S))
         try:
             with attempting(attempt_here("rebuild_projection")):
-                last = repair.rebuild(AuditedRecords(records, clock), lease)
+                last = repair.rebuild(AuditedRecords(database, clock), lease)
         except LeaseLost as error:
             message = f"{error}; nothing was changed, start it again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
@@ -104,10 +104,10 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
     reader = open_reader(EndpointPool(resolve_setting(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
-    records, replica = open_database(settings), open_records(replica_url)
+    database, replica = open_database(settings), open_records(replica_url)
     try:
         yield ProjectionRepair(
-            records, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)
+            database, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)
         )
     except ChainError as error:
         raise CommandError(f"{error}; start it again", code="chain_error") from error
@@ -115,7 +115,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
         raise CommandError(str(error), code=error.code) from error
     finally:
         replica.close()
-        records.close()
+        database.close()
 
 
 def _replica_name(settings: "Settings") -> str:

@@ -138,7 +138,7 @@ def audit_local_operation(settings: "Settings", operation: str) -> None:
     from orchestrator.composition import open_database
     from orchestrator.web.access.attempts import attempt_here
 
-    with closing(open_database(settings)) as records, records.write() as unit:
+    with closing(open_database(settings)) as database, database.write() as unit:
         unit[AuditRepository].append(attempt_here(operation).entry("done", SystemClock().now_unix_s()))
 
 

@@ -38,7 +38,7 @@ def show_sign_in(
         holder = services[SessionService].inspect_ticket(ticket)
     except Unauthenticated as error:
         return sign_in_page(request, error)
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         network = unit[NameRepository].names().get(holder.node or "")
     name = holder.name if holder.person is None else services[PeopleService].get(holder.person).name
     return render(request, "sign_in/confirm", ticket=ticket, name=name, holder=holder, network=network)
@@ -102,7 +102,7 @@ def passkeys_of(services: Services) -> "PasskeyService":
     """Made at first use: its library would be a tenth of every start."""
     from orchestrator.identity.passkeys import PasskeyService
 
-    return PasskeyService(services.records, services.clock, services[AppOptions].public_url)
+    return PasskeyService(services.database, services.clock, services[AppOptions].public_url)
 
 
 def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:

@@ -57,7 +57,7 @@ class Visit:
     @contextmanager
     def reading(self) -> Iterator[Consortium]:
         """One consistent state, for as long as the page is made."""
-        with self.services.records.read() as unit:
+        with self.services.database.read() as unit:
             yield Consortium(unit, self.services.clock)
 
     def page(self, template: str, status: int = 200, /, **values: object) -> Response:

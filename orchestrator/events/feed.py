@@ -52,7 +52,7 @@ class EventFeed:
         max_followers: Limit on the streams of all principals together.
     """
 
-    records: Database
+    database: Database
     filter_valid: Callable[[Collection[Principal]], Collection[Principal]]
     max_followers: int = MAX_FOLLOWERS
     _followers: int = 0
@@ -76,12 +76,12 @@ class EventFeed:
 
     def events_after(self, event_id: int, limit: int) -> tuple[StreamEvent, ...]:
         """What happened after an event, oldest first."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return tuple(unit[StreamRepository].after(event_id, limit))
 
     def last_event_id(self) -> int:
         """The newest event's number; 0 without any."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit[StreamRepository].last_id()
 
     def _require_room(self, principal: Principal) -> None:

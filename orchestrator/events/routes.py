@@ -81,7 +81,7 @@ def list_events(
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
 ) -> ListPage[EventResponse]:
     """The newest 200 events that the caller may see, newest first, on one page."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return ListPage(
             items=tuple(unit[StreamRepository].newest(caller, 200, task, number)), next_cursor=None
         )

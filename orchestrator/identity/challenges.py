@@ -29,9 +29,9 @@ class Challenge:
     expires_unix_s: int
 
 
-def challenge_key(records: Database) -> str:
+def challenge_key(database: Database) -> str:
     """The same for all processes and after a restart. Raises RecordsUnavailable."""
-    with records.write() as unit:
+    with database.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
         unit.add(kept)
         return kept.key

@@ -30,7 +30,7 @@ _WORTHLESS = "this challenge is not known, was used already, or is too old"
 class NodeSignInService:
     """Challenges and what answers them; ``public_url`` is the address that nodes dial."""
 
-    records: Database
+    database: Database
     clock: Clock
     tokens: TokenService
     deployment: Deployment
@@ -45,7 +45,7 @@ class NodeSignInService:
             NotAllowed: it was dismissed.
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             signer = node_of_unit(unit, node).signer
             require_not_dismissed(unit, node)
         return self._sign_in(
@@ -64,7 +64,7 @@ class NodeSignInService:
         made = read_nonce(self._key, nonce)
         if made is None or self.clock.now_unix_s() >= made.expires_unix_s:
             raise Unauthenticated(_WORTHLESS)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             signer = node_of_unit(unit, made.node).signer
             require_not_dismissed(unit, made.node)
         asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
@@ -78,12 +78,12 @@ class NodeSignInService:
 
     @cached_property
     def _key(self) -> str:
-        return challenge_key(self.records)
+        return challenge_key(self.database)
 
     def _use_up(self, nonce: str, made: Challenge) -> None:
         """Keep what was met until it ends by itself. Raises Unauthenticated when it was met before."""
         holder = Principal(made.node, "operator", made.expires_unix_s, made.node)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if find_session(unit, "challenge", nonce) is not None:
                 raise Unauthenticated(_WORTHLESS)
             keep_session(unit, "challenge", nonce, holder, self.clock.now_unix_s())

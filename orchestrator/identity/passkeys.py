@@ -47,7 +47,7 @@ _MALFORMED = (WebAuthnException, ValueError, TypeError, LookupError, AttributeEr
 class PasskeyService:
     """Begins and finishes both ceremonies. Options and answers are JSON, as browsers have it."""
 
-    records: Database
+    database: Database
     clock: Clock
     public_url: str
 
@@ -62,7 +62,7 @@ class PasskeyService:
 
     def begin_adding(self, session: Principal) -> Any:
         """What a browser makes a passkey with. Raises NotAllowed."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             person = self._owner(unit, session)
         options = webauthn.generate_registration_options(
             rp_id=self._host,
@@ -90,7 +90,7 @@ class PasskeyService:
             raise UnprocessableError(
                 "the browser's answer is no passkey for this hub", code="bad_passkey"
             ) from error
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             person = self._owner(unit, session)
             if len(person.passkeys) >= MAX_PASSKEYS or len(made.credential_id) > _MAX_ID_BYTES:
                 raise Conflict(f"you have {MAX_PASSKEYS} passkeys, or this one's id is too long")
@@ -118,7 +118,7 @@ class PasskeyService:
         try:
             credential = parse_authentication_credential_json(answer)
             challenge = self._met(credential.response.client_data_json, _ANYBODY)
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 known = unit.scalar(select(PasskeyRecord).filter_by(credential=credential.raw_id))
             if known is None:
                 raise refusal
@@ -130,7 +130,7 @@ class PasskeyService:
             )
         except _MALFORMED as error:
             raise refusal from error
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             passkey, person = unit.get(PasskeyRecord, known.id), unit.get(PersonRecord, known.person)
             if passkey is None or person is None:
                 raise refusal

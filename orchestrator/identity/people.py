@@ -42,7 +42,7 @@ class PersonOrder(Body):
 class PeopleService:
     """Adds, lists and removes people, and makes the links by which they get a passkey."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def add(self, caller: Principal, order: PersonOrder) -> PersonResponse:
@@ -50,7 +50,7 @@ class PeopleService:
         self._require_trust(caller)
         if (order.role == "operator") != (order.node is not None):
             raise UnprocessableError("an operator names a node, and nobody else names one")
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if order.node is not None:
                 node_of_unit(unit, order.node)
             if _named(unit, order.name) is not None:
@@ -64,17 +64,17 @@ class PeopleService:
 
     def list(self, after: Key | None, limit: int) -> Page[PersonResponse]:
         """Everybody, oldest first."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit.page(select(PersonRecord), PersonRecord.id, after, limit).shown_as(_answer)
 
     def get(self, person: int) -> PersonResponse:
         """One person. Raises NotFound."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return _answer(_person(unit, person))
 
     def remove(self, caller: Principal, person: int) -> None:
         """Remove a person, and revoke every credential that they hold or created. Raises NotFound."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             keep = [] if caller.person == person else revocation.load_own_sign_in(unit, caller)
             revocation.revoke(unit, _person(unit, person), keep=keep)
 
@@ -86,7 +86,7 @@ class PeopleService:
         Raises:
             NotFound: There is no such passkey, or none that the caller may remove.
         """
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = unit.get(PasskeyRecord, passkey)
             is_meant = record is not None and record.person == person
             if record is None or not is_meant or (caller.role != "admin" and caller.person != person):
@@ -113,7 +113,7 @@ class PeopleService:
             Conflict: The person signs in at the identity provider.
         """
         self._require_trust(caller)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = _person(unit, person)
             if record.way != "passkey":
                 raise Conflict(f"{record.name} signs in at the identity provider, which says who may")
@@ -122,7 +122,7 @@ class PeopleService:
 
     def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketResponse:
         """The same for whoever holds the database itself. Raises NotFound, Conflict."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = _named(unit, name)
             if record is None and is_new_admin:
                 unit.add(record := PersonRecord("passkey", name, name, "admin", None))
@@ -139,7 +139,7 @@ class PeopleService:
         If their role has changed, the credentials from their earlier role are revoked.
         """
         name = "".join(filter(str.isprintable, person.name))[:80]
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
             if record is not None and (record.role, record.node) != (grant.role, grant.node):
                 revocation.revoke_derived(unit, record)
@@ -151,7 +151,7 @@ class PeopleService:
 
     def revoke_provider_access(self, person: Person) -> None:
         """Revoke the credentials of a person whom the identity provider no longer gives any role."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
             if record is not None:
                 identify(record.name, record.role)

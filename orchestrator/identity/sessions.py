@@ -29,7 +29,7 @@ TICKET_S = 15 * 60
 class SessionService:
     """Opens, checks and closes browser sessions."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def open(self, holder: Principal) -> str:
@@ -40,7 +40,7 @@ class SessionService:
             NotAllowed: The holder's network is dismissed.
         """
         secret, now_unix_s = secrets.token_urlsafe(32), self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             revocation.require_not_dismissed(unit, holder.node)
             issuers = revocation.collect_issuers(unit, holder, now_unix_s)
             keep_session(unit, "session", secret, holder, now_unix_s, issuers)
@@ -49,7 +49,7 @@ class SessionService:
     def link(self, caller: Principal) -> TicketResponse:
         """Create a sign-in link for the caller. Raises Unauthenticated."""
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             return add_link(unit, caller, now_unix_s, revocation.collect_issuers(unit, caller, now_unix_s))
 
     def inspect_ticket(self, ticket: str) -> Principal:
@@ -58,7 +58,7 @@ class SessionService:
         Raises:
             Unauthenticated: The ticket is unknown, used, expired or revoked.
         """
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return _holder(self._load_ticket(unit, ticket))
 
     def redeem_ticket(self, ticket: str) -> str:
@@ -66,7 +66,7 @@ class SessionService:
         # Read first, so that an invalid ticket never takes the write lock.
         self.inspect_ticket(ticket)
         secret = secrets.token_urlsafe(32)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = self._load_ticket(unit, ticket)
             identify(record.name, record.role)
             unit.delete(record)
@@ -92,7 +92,7 @@ class SessionService:
         query = select(SessionRecord, TokenRecord).where(
             SessionRecord.secret_hash == _hash("session", secret)
         )
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             found = unit.execute(query.outerjoin(TokenRecord, TokenRecord.id == SessionRecord.token)).first()
             if found is None:
                 return None
@@ -107,13 +107,13 @@ class SessionService:
         """The open sessions, by number."""
         is_open = SessionRecord.expires_unix_s > self.clock.now_unix_s()
         query = select(SessionRecord).filter_by(kind="session").where(is_open)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             page = unit.page(query, SessionRecord.id, after, limit)
         return page.shown_as(lambda record: SessionResponse.from_source(record, session=record.id))
 
     def end(self, session: int) -> None:
         """Revoke a session and every credential that was created in it. Raises NotFound."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
                 raise NotFound(f"there is no session {session}")
@@ -121,7 +121,7 @@ class SessionService:
 
     def close(self, secret: str) -> None:
         """Sign out. Credentials that were created in the session stay valid."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
 

@@ -75,7 +75,7 @@ class TokenOrder(Body):
 class TokenService:
     """Issues, checks, replaces and revokes tokens."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     @cached_property
@@ -87,7 +87,7 @@ class TokenService:
         ttl_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
         request = TokenOrder.model_construct(name=name, role=role, node=node, ttl_s=ttl_s)
         _require_sense(request)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             return self.add(unit, request, issued_by="the hub").secret
 
     def create(self, caller: Principal, request: TokenOrder) -> TokenSecretResponse:
@@ -104,7 +104,7 @@ class TokenService:
         _require_sense(request)
         _require_within(caller, request.role, request.node, request.operations)
         _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
             # What an operator makes after signing in with a key ends with that key too.
@@ -127,12 +127,12 @@ class TokenService:
             query = query.where(TokenRecord.issued_by != BY_KEY, TokenRecord.name != GRANT)
         if caller.role == "operator":
             query = query.filter_by(node=caller.node).where(TokenRecord.name != GRANT)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit.page(query, TokenRecord.id, after, limit).shown_as(_answer)
 
     def current(self, caller: Principal) -> TokenResponse:
         """The token that the caller showed. Raises NotFound when it was none."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return _answer(_owned(unit, caller, caller.token))
 
     def rotate(self, caller: Principal, token: int) -> TokenSecretResponse:
@@ -149,7 +149,7 @@ class TokenService:
         """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         permissions.require_fresh(caller, self.clock.now_unix_s())
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
             if record.signer is not None:
@@ -168,7 +168,7 @@ class TokenService:
 
     def revoke(self, caller: Principal, token: int) -> None:
         """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
             revocation.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
@@ -182,7 +182,7 @@ class TokenService:
 
     def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
         now_unix_s = self.clock.now_unix_s()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             query = select(TokenRecord).where(TokenRecord.secret_hash.in_(set(token_hashes)))
             found = unit.scalars(query).all()
             nodes = revocation.load_nodes(unit, found)
@@ -195,7 +195,7 @@ class TokenService:
 
     def filter_valid(self, principals: Collection[Principal]) -> set[Principal]:
         """Return the principals whose token or session is still valid."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return revocation.filter_valid(unit, principals, self.clock.now_unix_s())
 
     def _authorize_change(self, unit: UnitOfWork, caller: Principal) -> Sequence[str]:
@@ -207,7 +207,7 @@ class TokenService:
     def issue_to_signer(self, node: str, signer: str, ttl_s: int) -> TokenSecretResponse:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
         request = TokenOrder(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
             # The oldest make room: whoever has the key always gets in.

@@ -84,7 +84,7 @@ def list_task_evaluations(
 ) -> ListPage[EvaluationResponse]:
     """A task's evaluations, by round and name; their strata are in a model's card."""
     listing = Listing(f"evaluations of {task}", (int, str))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)
     page = Page.of(found, paging.limit, lambda record: (record.round, record.name))
     return listing.answer(page.shown_as(EvaluationResponse.model_validate))

@@ -18,7 +18,7 @@ MAX_EVALUATIONS_PER_ROUND = 100
 class EvaluationService:
     """Records evaluations."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def record(self, record: EvaluationRecord) -> EvaluationRecord:
@@ -28,7 +28,7 @@ class EvaluationService:
             NotFound: the chain has no such task or round.
             Conflict: the round has as many evaluations of other names as it may.
         """
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             task_of_unit(unit, record.task)
             if record.round != 0:
                 round_of_unit(unit, record.task, record.round)

@@ -29,14 +29,14 @@ def list_models(
 ) -> ListPage[ModelResponse]:
     """The models of final rounds, newest first; their bytes are artifacts."""
     listing = Listing(f"models of {task}", (int, int))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return listing.answer(list_newest_models(unit, task, paging.after(listing), paging.limit))
 
 
 @router.get("/compare")
 def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonResponse:
     """The results of b less those of a, overall and by stratum, and whether that is more than chance."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return compare_models(unit, a, b)
 
 

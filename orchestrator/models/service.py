@@ -36,12 +36,12 @@ from orchestrator.rounds.reports import read_report
 class ModelService:
     """Reads models; a model is known by its digest."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
 
     def card(self, digest: str) -> ModelCardResponse:
         """As ``build_model_card``."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return build_model_card(unit, self.artifacts, digest)
 
 

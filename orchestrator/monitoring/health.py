@@ -33,7 +33,7 @@ _NOT_READY: dict[int | str, dict[str, Any]] = {
 def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
     """200 when requests can be served; 503 names what is not ready."""
     try:
-        with services.records.read() as unit:
+        with services.database.read() as unit:
             not_ready, warnings = sentences(last_verdicts(unit))
             warnings += tuple(notices(unit).values())
             if unit[ProjectionRepository].last_block() is None:

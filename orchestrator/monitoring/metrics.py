@@ -70,7 +70,7 @@ class Metrics:
 class HubCollector(Collector):
     """Reads the hub's figures at each scrape; the database may be down then, which is a figure too."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     feed: EventFeed
     clock: Clock
@@ -93,7 +93,7 @@ class HubCollector(Collector):
 
     def of_records(self) -> Iterator[Metric]:
         """One look at the records. Raises RecordsUnavailable."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             yield from _of_unit(unit, self.clock.now_unix_s())
 
     def of_store(self) -> Iterator[Metric]:

@@ -28,7 +28,7 @@ def list_points(
 ) -> ListPage[PointsResponse]:
     """Points in units, 1,000 to a point, by task, round and node; of one task or one node, if wanted."""
     listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
             "points", paging.after(listing) or (), paging.limit + 1, task, node
         )
@@ -45,7 +45,7 @@ def list_faults(
 ) -> ListPage[FaultResponse]:
     """Faults and their fines, by task, round and node; of one task or one node, if wanted."""
     listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
             "fault", paging.after(listing) or (), paging.limit + 1, task, node
         )

@@ -35,7 +35,7 @@ def list_rounds(
 ) -> ListPage[RoundResponse]:
     """A task's rounds, by number."""
     listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
         task_of_unit(unit, task)
         page = Page.of(found, limit, lambda state: (state.round,))
@@ -45,7 +45,7 @@ def list_rounds(
 @router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
     """One round."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         (answer,) = build_round_responses(unit, [round_of_unit(unit, task, round_number)], services.clock)
     return json_answer(answer, HTTPStatus.OK)
 
@@ -56,7 +56,7 @@ def list_reports(
 ) -> ListPage[ReportResponse]:
     """What the networks say of their opened proposals, by node."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         state, names = round_of_unit(unit, task, round_number), unit[NameRepository].names()
     found = load_reports(state, names, services[ArtifactService].store)
     page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))

@@ -31,7 +31,7 @@ _TASKS = Listing("tasks", (int,))
 @router.get("", operation_id="list_tasks")
 def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskResponse]:
     """All tasks on chain, by number."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
         views = build_task_responses(unit, found)
     return _TASKS.answer(Page.of(views, paging.limit, lambda view: (view.task,)))
@@ -40,7 +40,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 @router.get("/{task}", operation_id="get_task")
 def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
     """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         view = build_task_response(unit, task_of_unit(unit, task))
     response.headers["ETag"] = entity_tag(version_of_task(view))
     return view
@@ -52,7 +52,7 @@ def list_approvals(
 ) -> ListPage[ApprovalResponse]:
     """The approvals of a task that stand on chain, by node."""
     listing = Listing(f"approvals of {task}", (str,))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         state, names = task_of_unit(unit, task), unit[NameRepository].names()
         newest = unit[ProjectionRepository].approvals(task)
     digest = state.terms.digest

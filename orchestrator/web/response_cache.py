@@ -64,10 +64,10 @@ class _Answer:
 class ResponseCache:
     """Middleware around the app's routes; a bounded number of answers, all of one version of the records."""
 
-    def __init__(self, app: ASGIApp, records: Database, clock: Clock, throttle: Throttle) -> None:
+    def __init__(self, app: ASGIApp, database: Database, clock: Clock, throttle: Throttle) -> None:
         self._app = app
         self._throttle = throttle
-        self._records = records
+        self._database = database
         self._clock = clock
         self._version: int | None = None
         self._answers: OrderedDict[bytes, _Answer] = OrderedDict()
@@ -75,7 +75,7 @@ class ResponseCache:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
         key = _key(scope)
-        version = None if key is None else self._records.version()
+        version = None if key is None else self._database.version()
         if key is None or version is None:
             await self._app(scope, receive, send)
             return

@@ -21,8 +21,8 @@ class Tokens(Protocol):
 class Services:
     """One of each: ``services[GovernanceActionService]``. What is written to ``records`` is audited."""
 
-    def __init__(self, records: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
-        self.records = records
+    def __init__(self, database: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
+        self.database = database
         self.clock = clock
         self.tokens = tokens
         self._by_class = {type(service): service for service in (tokens, *others)}

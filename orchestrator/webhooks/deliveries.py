@@ -51,7 +51,7 @@ class WebhookDeliveries:
     receiver may get one twice under the same message id.
     """
 
-    records: Database
+    database: Database
     receivers: WebhookReceivers
     key: WebhookKey
     clock: Clock
@@ -75,7 +75,7 @@ class WebhookDeliveries:
             self._busy[self._threads.submit(self._deliver, delivery)] = delivery.subscription
         if now_unix_s >= self._cleaned_unix_s + 3600:
             self._cleaned_unix_s = now_unix_s
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 is_old = Delivery.changed_unix_s < now_unix_s - DELIVERIES_KEPT_S
                 unit.execute(delete(Delivery).where(is_old, Delivery.status != DeliveryStatus.PENDING))
         for future in done:
@@ -86,11 +86,11 @@ class WebhookDeliveries:
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _queue_new(self) -> None:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             last_id = unit[StreamRepository].last_id()
             behind = unit.scalars(select(Subscription).where(Subscription.after_event < last_id)).all()
         for subscription in behind:
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 # Read again under the write lock: another worker may have done it.
                 current = unit.get(Subscription, subscription.id)
                 if current is None:
@@ -108,11 +108,11 @@ class WebhookDeliveries:
 
     def _claim(self, now_unix_s: int) -> list[Delivery]:
         under_way = Counter(self._busy.values())
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             if _next_due(unit, now_unix_s, under_way) is None:
                 return []
         claimed: list[Delivery] = []
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             while found := _next_due(unit, now_unix_s, under_way):
                 found.next_unix_s = now_unix_s + CLAIM_S
                 found.attempts += 1
@@ -126,14 +126,14 @@ class WebhookDeliveries:
             self._try(delivery)
 
     def _try(self, delivery: Delivery) -> None:
-        with self._lock, self.records.read() as unit:
+        with self._lock, self.database.read() as unit:
             subscription = unit.get(Subscription, delivery.subscription)
             events = unit[StreamRepository].after(delivery.event - 1, 1)
         if subscription is None:
             return
         answered, error = self._post(delivery, subscription, events[0])
         now_unix_s = self.clock.now_unix_s()
-        with self._lock, self.records.write() as unit:
+        with self._lock, self.database.write() as unit:
             tried = unit.get(Delivery, delivery.id)
             # Not over what happened meanwhile: a replay, or another worker after this one took too long.
             if tried is None or tried != delivery:

@@ -47,7 +47,7 @@ class WebhookKey:
 class WebhookService:
     """Subscriptions, for the API. Without a key there are none to be made."""
 
-    records: Database
+    database: Database
     receivers: WebhookReceivers
     key: WebhookKey | None
     clock: Clock
@@ -71,7 +71,7 @@ class WebhookService:
                 )
         self.receivers.check(url)
         salt = secrets.token_bytes(_SALT_BYTES)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit.count(Subscription) >= MAX_SUBSCRIPTIONS:
                 raise UnprocessableError(f"there are {MAX_SUBSCRIPTIONS} webhooks already; remove one first")
             made = Subscription(
@@ -83,13 +83,13 @@ class WebhookService:
 
     def list(self, after: Key | None, limit: int) -> Page[Subscription]:
         """Subscriptions, by number."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit.page(select(Subscription), Subscription.id, after, limit)
 
     def with_newest_deliveries(self) -> Sequence[tuple[Subscription, Delivery | None]]:
         """All subscriptions, by number, each with the newest delivery that was tried."""
         newest = select(func.max(Delivery.id)).where(Delivery.attempts > 0).group_by(Delivery.subscription)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             tried = {
                 each.subscription: each
                 for each in unit.scalars(select(Delivery).where(Delivery.id.in_(newest)))
@@ -101,12 +101,12 @@ class WebhookService:
 
     def remove(self, subscription: int) -> None:
         """Forget a subscription and its deliveries. Raises NotFound."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.delete(_subscription(unit, subscription))
 
     def try_out(self, subscription: int) -> None:
         """Have one receiver told of an event that means nothing. Raises NotFound."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             told = Announcement(TRIED, facts={"webhook": _subscription(unit, subscription).id})
             unit[StreamRepository].append(told, self.clock.now_unix_s())
             unit.note_change()
@@ -115,7 +115,7 @@ class WebhookService:
         """A subscription's deliveries, newest first. Raises NotFound."""
         before = NEWEST if after is None else int(after[0])
         query = select(Delivery).filter_by(subscription=subscription).where(Delivery.id < before)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             _subscription(unit, subscription)
             found = unit.scalars(query.order_by(Delivery.id.desc()).limit(limit + 1)).all()
         return Page.of(found, limit, lambda delivery: (delivery.id,))
@@ -123,7 +123,7 @@ class WebhookService:
     def replay(self, subscription: int, delivery: int) -> Delivery:
         """Deliver once more, under the same message id, whatever became of it. Raises NotFound."""
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             found = unit.get(Delivery, delivery)
             if found is None or found.subscription != subscription:
                 raise NotFound(f"webhook {subscription} has no delivery {delivery}")

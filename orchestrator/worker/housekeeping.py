@@ -21,11 +21,11 @@ INVITES_KEPT_S = 30 * DAY_S
 """After their end, those that let nobody in."""
 
 
-def forget_what_is_old(records: Database, clock: Clock) -> None:
+def forget_what_is_old(database: Database, clock: Clock) -> None:
     """For the worker: remove what is too old, in one transaction."""
     now_unix_s = clock.now_unix_s()
     oldest_unix_s = now_unix_s - EVENTS_KEPT_S
-    with records.write() as unit:
+    with database.write() as unit:
         of_webhooks = (Delivery.event, Subscription.after_event)
         needed = [unit.scalar(select(func.min(event))) for event in of_webhooks]
         unit[StreamRepository].remove_before(oldest_unix_s, needed)

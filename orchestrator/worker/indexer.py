@@ -47,7 +47,7 @@ class Indexer:
     A block is final when ``confirmations`` others lie on it; what is younger may still leave the chain.
     """
 
-    records: Database
+    database: Database
     reader: ChainReader
     clock: Clock
     first_block: int
@@ -63,7 +63,7 @@ class Indexer:
             ChainError: the chain does not answer, or moved while it was read; the projection is as it was.
         """
         head = self.until or self.reader.head()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             last = unit[ProjectionRepository].last_block()
         if last is None:
             if head.number < self.first_block:
@@ -94,7 +94,7 @@ class Indexer:
         head = self.until or self.reader.head()
         self._lower_since_unix_s = None
         logger.warning("building the projection again from block %d", self.first_block)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             settled = {
                 intent.block_number for intent in unit[OutboxRepository].settled_from_block(self.first_block)
             }
@@ -111,7 +111,7 @@ class Indexer:
             )
             for batch in self._read(None, head)
         ]
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit[ProjectionRepository].clear()
             for batch in batches:
                 self._project(unit, batch)
@@ -153,7 +153,7 @@ class Indexer:
         return _Batch(events, times, blocks)
 
     def _apply(self, batch: _Batch, last: Block | None) -> None:
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
             self._project(unit, batch)
@@ -177,7 +177,7 @@ class Indexer:
         depth = last.number - fork.number
         logger.warning("the chain was reorganised: %d blocks after block %d left it", depth, fork.number)
         batches = list(self._read(fork, head))
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
             if fork.number < (unit[ProjectionRepository].final_block() or 0):
@@ -191,7 +191,7 @@ class Indexer:
 
     def _fork(self, last: Block) -> Block | None:
         """The newest indexed block below ``last`` that is still on the chain; None when no kept one is."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             hashes = unit[ProjectionRepository].block_hashes()
         blocks = (self.reader.block(number) for number in reversed(hashes) if number < last.number)
         return next((block for block in blocks if hashes.get(block.number) == block.hash), None)

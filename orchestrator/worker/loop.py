@@ -156,20 +156,20 @@ class Worker:
             self.audit_check.run_once()
         if time.monotonic() >= self._sweep_again_s:
             self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
-            forget_what_is_old(self.outbox.records, self.outbox.clock)
+            forget_what_is_old(self.outbox.database, self.outbox.clock)
             if self.retention is not None:
                 self.retention.sweep()
         return has_queued
 
     def _decide(self) -> bool:
         self.anchoring.run_once()
-        release_actions(self.outbox.records, self.outbox.clock)
+        release_actions(self.outbox.database, self.outbox.clock)
         decided = self.reconciler.run_once()
         for run in decided.runs:
             if self.coordinators is not None:
                 self.coordinators.start(run)
         if self.artifacts is not None:
-            index_new_specs(self.outbox.records, self.artifacts)
+            index_new_specs(self.outbox.database, self.artifacts)
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
         return decided.has_queued
 
@@ -180,37 +180,41 @@ def build_worker(settings: Settings) -> Worker:
     reader = open_reader(endpoints, deployment)
     rules = settings.outbox_rules()
     lane = open_lane(endpoints, deployment, settings.relayer_key(), rules=rules)
-    plain_records, clock = open_database(settings), SystemClock()
-    lease = WorkerLease(plain_records, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
-    records = LeasedRecords(plain_records, lease)
-    coordinators = _coordinators(settings, records, clock, lease)
+    plain_database, clock = open_database(settings), SystemClock()
+    lease = WorkerLease(plain_database, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
+    database = LeasedRecords(plain_database, lease)
+    coordinators = _coordinators(settings, database, clock, lease)
     outlet = open_outlet(settings)
     leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))
     return Worker(
-        indexer=Indexer(records, reader, clock, deployment.block, settings.confirmations),
+        indexer=Indexer(database, reader, clock, deployment.block, settings.confirmations),
         reconciler=Reconciler(
-            records, reader, clock, starts_coordinators=coordinators is not None, treasury=deployment.treasury
+            database,
+            reader,
+            clock,
+            starts_coordinators=coordinators is not None,
+            treasury=deployment.treasury,
         ),
-        outbox=OutboxProcessor(records, lease.guard(lane, "broadcast"), reader, clock, rules),
+        outbox=OutboxProcessor(database, lease.guard(lane, "broadcast"), reader, clock, rules),
         anchoring=AuditAnchoring(
-            records, clock, epoch_s=60 * settings.audit_epoch_minutes, epoch_rows=settings.audit_epoch_rows
+            database, clock, epoch_s=60 * settings.audit_epoch_minutes, epoch_rows=settings.audit_epoch_rows
         ),
         coordinators=coordinators,
         poll_s=settings.poll_s,
-        metrics=WorkerMetrics(plain_records, reader),
-        webhooks=build_deliveries(records, leased_outlet, clock),
+        metrics=WorkerMetrics(plain_database, reader),
+        webhooks=build_deliveries(database, leased_outlet, clock),
         lease=lease,
         witnesses=Witnesses(
-            records,
+            database,
             clock,
             open_witnesses(endpoints, deployment, timeout_s=_WITNESS_TIMEOUT_S),
             deployment.chain_id,
             settings.confirmations,
             endpoints.avoid,
         ),
-        retention=open_retention(settings, records, clock),
-        wake_up=WakeUp(plain_records),
-        audit_check=self_check.AuditSelfCheck(records, clock),
+        retention=open_retention(settings, database, clock),
+        wake_up=WakeUp(plain_database),
+        audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=open_artifacts(settings),
     )
 
@@ -251,10 +255,10 @@ def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> 
 
 
 def _coordinators(
-    settings: Settings, records: Database, clock: Clock, lease: WorkerLease
+    settings: Settings, database: Database, clock: Clock, lease: WorkerLease
 ) -> Coordinators | None:
     if settings.flower_home is None:
         logger.warning("no coordinators are started here: flower_home is not set")
         return None
     runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
-    return Coordinators(records, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)
+    return Coordinators(database, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

@@ -21,7 +21,7 @@ from orchestrator.database import Database
 class WorkerMetrics:
     """One worker's registry."""
 
-    def __init__(self, records: Database, reader: ChainReader) -> None:
+    def __init__(self, database: Database, reader: ChainReader) -> None:
         self.registry = CollectorRegistry()
         self._turns = Counter(
             "collegium_worker_turns", "Turns of the worker's loop.", ("outcome",), registry=self.registry
@@ -34,7 +34,7 @@ class WorkerMetrics:
             registry=self.registry,
         )
         ProcessCollector(registry=self.registry)
-        self.registry.register(_ChainCollector(records, reader))
+        self.registry.register(_ChainCollector(database, reader))
 
     def turn_done(self) -> None:
         """A turn ended well."""
@@ -54,8 +54,8 @@ class WorkerMetrics:
 class _ChainCollector(Collector):
     """Asks the chain for its head at each scrape and compares it with what is indexed."""
 
-    def __init__(self, records: Database, reader: ChainReader) -> None:
-        self._records = records
+    def __init__(self, database: Database, reader: ChainReader) -> None:
+        self._database = database
         self._reader = reader
 
     def collect(self) -> Iterator[Metric]:
@@ -68,7 +68,7 @@ class _ChainCollector(Collector):
         yield GaugeMetricFamily("collegium_chain_up", "Whether the chain answers.", value=1)
         yield GaugeMetricFamily("collegium_chain_head_block", "The chain's newest block.", value=head)
         try:
-            with self._records.read() as unit:
+            with self._database.read() as unit:
                 last = unit[ProjectionRepository].last_block()
         except RecordsUnavailable:
             return

@@ -36,7 +36,7 @@ REMOVAL = "remove_artifact"
 class RetentionService:
     """Removes what nothing names and nobody has uploaded for ``kept_s``."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     clock: Clock
     kept_s: int
@@ -45,7 +45,7 @@ class RetentionService:
         """Remove them, and what unfinished uploads left; the digests of those that are gone."""
         now_unix_s = self.clock.now_unix_s()
         # Inside a writing unit: no other sweep is at work.
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             last = unit[ProjectionRepository].last_block()
             self.artifacts.put_back()
         if last is None or last.timestamp_unix_s < now_unix_s - _NEWEST_BLOCK_S:
@@ -60,12 +60,12 @@ class RetentionService:
         return removed
 
     def _is_named(self, digest: str) -> bool:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return is_named(unit, digest)
 
     def _remove(self, digest: str, before_unix_s: int) -> bool:
         # Inside a writing unit: nobody can record a name for it meanwhile.
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if is_named(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
                 return False
             deed = Deed(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
@@ -86,9 +86,9 @@ def is_named(unit: UnitOfWork, digest: str) -> bool:
     )
 
 
-def open_retention(settings: Settings, records: Database, clock: Clock) -> RetentionService | None:
+def open_retention(settings: Settings, database: Database, clock: Clock) -> RetentionService | None:
     """What removes artifacts that nothing names; None where everything is kept."""
     if settings.artifact_retention_days == 0:
         return None
     kept_s = settings.artifact_retention_days * 24 * 3600
-    return RetentionService(records, open_artifacts(settings), clock, kept_s)
+    return RetentionService(database, open_artifacts(settings), clock, kept_s)

@@ -21,17 +21,17 @@ STILL_S = 0.03
 class WakeUp:
     """Looks at whether anything was written, which costs next to nothing, and only then at the outbox."""
 
-    records: Database
+    database: Database
 
     def wait(self, stop: threading.Event, longest_s: float) -> None:
         """Return when calls are queued and nobody writes, when ``stop`` is set, or after ``longest_s``."""
         ends_s = time.monotonic() + longest_s
         # What was written while the worker was at its turn has not been looked at either.
-        seen, is_news = self.records.version(), True
+        seen, is_news = self.database.version(), True
         while (left_s := ends_s - time.monotonic()) > 0:
             if stop.wait(left_s if seen is None else min(STILL_S, left_s)):
                 return
-            version = self.records.version()
+            version = self.database.version()
             if version != seen:
                 seen, is_news = version, True
             elif is_news and version is not None:
@@ -41,7 +41,7 @@ class WakeUp:
 
     def _has_queued(self) -> bool:
         try:
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 return unit[OutboxRepository].has_queued()
         except RecordsUnavailable:
             # The next turn says so.

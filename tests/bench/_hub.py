@@ -68,9 +68,9 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
     """A hub on the database ``hub.sqlite3`` in the folder, which is made when it is not there."""
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
-    records = open_records(database_url)
-    token = TokenService(records, SystemClock()).issue("admin", "benchmark")
-    records.close()
+    database = open_records(database_url)
+    token = TokenService(database, SystemClock()).issue("admin", "benchmark")
+    database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
     port = free_ports(1)[0]
     environment = {

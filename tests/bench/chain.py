@@ -214,9 +214,9 @@ def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) ->
     (folder / "deployment.json").write_bytes(deployment.to_json())
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
-    records = open_records(database_url)
-    token = TokenService(records, SystemClock()).issue("admin", "benchmark")
-    records.close()
+    database = open_records(database_url)
+    token = TokenService(database, SystemClock()).issue("admin", "benchmark")
+    database.close()
     port = free_ports(1)[0]
     environment = os.environ | {
         "COLLEGIUM_MODE": "development",

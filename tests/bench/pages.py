@@ -50,11 +50,11 @@ def run() -> list[Row]:
         for shown in (*PAGES, *AT_SCALE):
             path = shown.path.format(action=action)
             with browser_of(story, app, shown.role, BIRS if shown.role == "operator" else None) as browser:
-                with statements(story.records) as sent:
+                with statements(story.database) as sent:
                     browser.get(path).raise_for_status()
                 counts[shown.name] = sum(each.text != "BEGIN" for each in sent)
                 times_ms[shown.name] = statistics.median(_time_ms(browser, path) for _ in range(REQUESTS))
-        story.records.close()
+        story.database.close()
     slowest = ", ".join(
         f"{name} {ms:.0f}" for name, ms in sorted(times_ms.items(), key=lambda pair: -pair[1])[:6]
     )
@@ -84,7 +84,7 @@ def _grow(story: Story, services: Services) -> None:
     nodes = [*NAMES, *more]
     for node in more:
         declare(services, node)
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         for place, node in enumerate(more):
             unit[NameRepository].set_name(node, f"Network {place}")
         _more_rounds(unit[ProjectionRepository], nodes)

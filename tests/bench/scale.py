@@ -182,11 +182,11 @@ def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
 
 
 def _coordinators_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
-    records = open_records(hub.database_url)
+    database = open_records(hub.database_url)
     (folder / "coordinator-token").write_text(
-        TokenService(records, SystemClock()).issue("coordinator", "coordinator")
+        TokenService(database, SystemClock()).issue("coordinator", "coordinator")
     )
-    records.close()
+    database.close()
     return {
         "COLLEGIUM_URL": line.url,
         "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(folder / "coordinator-token"),

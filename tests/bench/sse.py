@@ -53,11 +53,11 @@ class Listener:
 def run() -> list[Row]:
     """The rows of ``sse``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder, served_hub(Path(folder)) as hub:
-        records = open_records(hub.database_url)
+        database = open_records(hub.database_url)
         try:
-            listeners, written_s, behind_s = asyncio.run(_follow(hub, records))
+            listeners, written_s, behind_s = asyncio.run(_follow(hub, database))
         finally:
-            records.close()
+            database.close()
     wanted = list(range(1, EVENTS + 1))
     wrong = sum(_wrong(listener.got, wanted) for listener in listeners)
     connections = sum(listener.connections for listener in listeners)
@@ -68,7 +68,7 @@ def run() -> list[Row]:
     return [Row.at_most("sse.missing_events", wrong, "events", 0, how)]
 
 
-async def _follow(hub: ServedHub, records: DatabaseRecords) -> tuple[list[Listener], float, float]:
+async def _follow(hub: ServedHub, database: DatabaseRecords) -> tuple[list[Listener], float, float]:
     chance = random.Random(1)
     listeners = [Listener(sorted(chance.sample(range(1, EVENTS), RECONNECTIONS))) for _ in range(LISTENERS)]
     gate = asyncio.Semaphore(CONNECTING_AT_ONCE)
@@ -79,15 +79,15 @@ async def _follow(hub: ServedHub, records: DatabaseRecords) -> tuple[list[Listen
             await asyncio.sleep(0.05)
         began_s = time.monotonic()
         for number in range(EVENTS):
-            await asyncio.to_thread(_write, records, ROUND[number % len(ROUND)], number)
+            await asyncio.to_thread(_write, database, ROUND[number % len(ROUND)], number)
             await asyncio.sleep(max(0.0, began_s + (number + 1) / EVENTS_A_SECOND - time.monotonic()))
         written_s = time.monotonic() - began_s
     return listeners, written_s, max(listener.ended_s for listener in listeners) - began_s - written_s
 
 
-def _write(records: DatabaseRecords, kind: str, number: int) -> None:
+def _write(database: DatabaseRecords, kind: str, number: int) -> None:
     node = f"0x{number % 8:040x}"
-    with records.write() as unit:
+    with database.write() as unit:
         unit[StreamRepository].append(Announcement(kind, 1, 1, node, {"number": number}), int(time.time()))
 
 

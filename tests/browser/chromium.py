@@ -99,7 +99,7 @@ def showcase(folder: Path) -> Iterator[Showcase]:
         yield Showcase(
             f"http://localhost:{port}", action, cookies | {"operator": session_of(story, "operator", BIRS)}
         )
-    story.records.close()
+    story.database.close()
 
 
 def violations(page: Page, only: str | None = None) -> list[str]:

@@ -120,14 +120,14 @@ def whole(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
             tabs.close()
-        hub.records.close()
+        hub.database.close()
 
 
 @pytest.fixture(scope="module")
 def admin(whole: Consortium) -> Page:
     """The first one gets a link as `collegium dashboard-link --person` makes it."""
     return whole.with_passkey(
-        PeopleService(whole.hub.records, whole.hub.clock).link_from_here("Ada", is_new_admin=True).url
+        PeopleService(whole.hub.database, whole.hub.clock).link_from_here("Ada", is_new_admin=True).url
     )
 
 
@@ -350,7 +350,7 @@ def test_an_auditor_searches_the_log_and_checks_the_evidence_without_the_hub(
     whole: Consortium, admin: Page
 ) -> None:
     page = added(whole, admin, "Audrey", "auditor")
-    AuditSelfCheck(whole.hub.records, whole.hub.clock).run_once()
+    AuditSelfCheck(whole.hub.database, whole.hub.clock).run_once()
     follow(page, "Audit")
     says(page, "The log is whole")
     page.get_by_label("Person or word").fill("request to join")

@@ -34,7 +34,7 @@ def go_live(page: Page, path: str) -> None:
 
 
 def end_sessions(story: Story) -> None:
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.execute(delete(SessionRecord))
 
 

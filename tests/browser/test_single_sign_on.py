@@ -39,4 +39,4 @@ def test_the_groups_of_a_person_say_what_they_may(tabs: Tabs, tmp_path: Path) ->
             sign_in(stranger := tabs.open(url), "carl")
             says(stranger, "Your account has no role at this hub")
             assert stranger.request.get("/tasks").status == 401
-    story.records.close()
+    story.database.close()

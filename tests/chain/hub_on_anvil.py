@@ -34,23 +34,23 @@ class Hub:
     def __init__(self, world: World, folder: Path, public_url: str = AppOptions.public_url) -> None:
         self.world, reader, deployment = world, world.reader, world.deployment
         self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
-        self.records = records = open_quick_records(new_database(folder))
+        self.database = database = open_quick_records(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
         signers = RpcContractSigners([world.anvil.rpc_url], deployment)
         options, rules = AppOptions(public_url, NO_LIMITS), OutboxRules(confirmations=50)
-        self.app = create_app(records, store, deployment, clock, WebhookOutlet(), options, signers)
+        self.app = create_app(database, store, deployment, clock, WebhookOutlet(), options, signers)
         self.client = TestClient(self.app)
-        self.tokens = {role: TokenService(records, clock).issue(role, role) for role in ("admin", "auditor")}
+        self.tokens = {role: TokenService(database, clock).issue(role, role) for role in ("admin", "auditor")}
         self.worker = Worker(
-            indexer=Indexer(records, reader, clock, deployment.block, rules.confirmations),
+            indexer=Indexer(database, reader, clock, deployment.block, rules.confirmations),
             reconciler=Reconciler(
-                records, reader, clock, starts_coordinators=False, treasury=deployment.treasury
+                database, reader, clock, starts_coordinators=False, treasury=deployment.treasury
             ),
-            outbox=OutboxProcessor(records, world.lane, reader, clock, rules),
-            anchoring=AuditAnchoring(records, clock, epoch_s=1 << 40, epoch_rows=1 << 20),
+            outbox=OutboxProcessor(database, world.lane, reader, clock, rules),
+            anchoring=AuditAnchoring(database, clock, epoch_s=1 << 40, epoch_rows=1 << 20),
             coordinators=None,
             poll_s=0.01,
-            metrics=WorkerMetrics(records, reader),
+            metrics=WorkerMetrics(database, reader),
         )
         self.worker.indexer.run_once()
 
@@ -95,4 +95,4 @@ def hub_on(world: World, folder: Path) -> Iterator[Hub]:
         hub = Hub(world, folder)
         with hub.client:
             yield hub
-        hub.records.close()
+        hub.database.close()

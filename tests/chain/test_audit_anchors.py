@@ -43,9 +43,9 @@ class Log:
         self.world = world
         self.folder = folder
         self.url = new_database(folder)
-        self.records: DatabaseRecords = open_quick_records(self.url)
+        self.database: DatabaseRecords = open_quick_records(self.url)
         self.clock = ClockDouble(unix_s=1_000)
-        self.anchoring = AuditAnchoring(self.records, self.clock, epoch_s=600, epoch_rows=5)
+        self.anchoring = AuditAnchoring(self.database, self.clock, epoch_s=600, epoch_rows=5)
         self.outbox = self.new_outbox()
         self.deployment_file = folder / "deployment.json"
         self.deployment_file.write_bytes(world.deployment.to_json())
@@ -53,12 +53,12 @@ class Log:
     def new_outbox(self) -> OutboxProcessor:
         """The outbox of a worker that has just been started."""
         return OutboxProcessor(
-            self.records, self.world.lane, self.world.reader, self.clock, OutboxRules(confirmations=1)
+            self.database, self.world.lane, self.world.reader, self.clock, OutboxRules(confirmations=1)
         )
 
     def write(self, count: int, entry: AuditEntry = ENTRY) -> None:
         """Append rows."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             for _ in range(count):
                 unit[AuditRepository].append(entry)
 
@@ -71,7 +71,7 @@ class Log:
 
         def is_mined() -> bool:
             self.outbox.run_once()
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 known = unit[OutboxRepository].by_id(intent.id)
                 assert known is not None
                 return known.is_on_chain
@@ -110,7 +110,7 @@ def log(world: World, tmp_path: Path) -> Iterator[Log]:
     log = Log(world, tmp_path)
     with world.anvil.undone():
         yield log
-    log.records.close()
+    log.database.close()
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def test_epochs_end_by_time_or_earlier_when_full_and_only_with_rows(log: Log) ->
     log.write(4)
     assert log.anchor() is None
     log.write(3)
-    with log.records.read() as unit:
+    with log.database.read() as unit:
         rows = list(unit[AuditRepository].rows(1, 100))
     assert log.anchor() == AnchorEpoch(epoch_root(rows), 1, 7)
     log.write(2)
@@ -175,7 +175,7 @@ def test_two_workers_and_a_crash_between_the_steps_anchor_once(log: Log) -> None
     log.write(5)
     first = log.anchoring.run_once()
     assert first is not None
-    other = AuditAnchoring(log.records, log.clock, epoch_s=600, epoch_rows=5)
+    other = AuditAnchoring(log.database, log.clock, epoch_s=600, epoch_rows=5)
     assert other.run_once() is None  # waits for the first epoch's transaction
     log.outbox.run_once()
     again = log.new_outbox()
@@ -336,7 +336,7 @@ def test_a_database_from_before_an_anchor_is_noticed(anchored: Log) -> None:
     intent: Any = anchored.anchoring.run_once()
     assert isinstance(intent.call, AnchorEpoch)
     anchored.outbox.run_once()
-    with anchored.records.read() as unit:
+    with anchored.database.read() as unit:
         refused = unit[OutboxRepository].by_id(intent.id)
     assert refused is not None
     assert (refused.status, refused.error) == (IntentStatus.REFUSED, "RowsOutOfOrder")

@@ -146,7 +146,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.turn())
         assert set(done("council members")["members"]) == set(MEMBERS)
         digest = done(create)["action"]
-        with hub.records.read() as unit:
+        with hub.database.read() as unit:
             assert is_named(unit, DEFAULT_TERMS.initial_adapter_digest), "it is kept while the order waits"
         assert [each["action"] for each in done("council list --status waiting")["items"]] == [digest]
         fails(f"{create} --term round=7", 2, "terms.round")

@@ -32,11 +32,11 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
 ) -> None:
     world, clock = make_world(groups=(1, 2)), SystemClock()
     node, other = world.nodes.values()
-    records = open_quick_records(new_database(tmp_path))
-    indexer = Indexer(records, world.reader, clock, world.deployment.block, 0)
-    outbox = OutboxProcessor(records, world.lane, world.reader, clock, OutboxRules(confirmations=0))
+    database = open_quick_records(new_database(tmp_path))
+    indexer = Indexer(database, world.reader, clock, world.deployment.block, 0)
+    outbox = OutboxProcessor(database, world.lane, world.reader, clock, OutboxRules(confirmations=0))
     service = MessageService(
-        records,
+        database,
         FolderArtifactStore(tmp_path / "stored", 1),
         world.deployment,
         clock,
@@ -53,7 +53,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
 
         def is_settled() -> bool:
             outbox.run_once()
-            with records.read() as unit:
+            with database.read() as unit:
                 found = unit[OutboxRepository].by_id(intent.id)
             return found is not None and found.status is IntentStatus.FINAL
 
@@ -71,4 +71,4 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
             spent.append(block["gasUsed"])
     assert ALLOWANCE <= sum(spent) <= ALLOWANCE + MAX_OF_ONE
     rotate(other, str(Account.create().address))
-    records.close()
+    database.close()

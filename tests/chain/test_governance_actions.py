@@ -152,8 +152,8 @@ def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, worl
     anew = drafted(hub)
     assert waiting(hub) == [anew.action.digest] != [file.action.digest]
     hub.clock.unix_s = file.action.expiry_unix_s + 91 * DAY_S
-    forget_what_is_old(hub.worker.outbox.records, hub.worker.outbox.clock)
-    with hub.records.read() as unit:
+    forget_what_is_old(hub.worker.outbox.database, hub.worker.outbox.clock)
+    with hub.database.read() as unit:
         assert [record.file for record in unit[GovernanceActionRepository].before(99, 9)] == [anew]
 
 

@@ -57,7 +57,7 @@ def worker_of(hub: HubFolder) -> Iterator[Worker]:
     worker.lease.hold()
     yield worker
     worker.lease.release()
-    worker.lease.records.close()
+    worker.lease.database.close()
 
 
 def anchor_all(hub: HubFolder, worker: Worker) -> int:
@@ -66,7 +66,7 @@ def anchor_all(hub: HubFolder, worker: Worker) -> int:
     def is_anchored() -> bool:
         worker.anchoring.run_once()
         worker.run_once()
-        with worker.outbox.records.read() as unit:
+        with worker.outbox.database.read() as unit:
             return unit[AuditRepository].last().number == last_anchored(hub)
 
     wait_until(is_anchored, "the anchors")
@@ -109,8 +109,8 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     hub.done("hub", "restore", backup)
 
     assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
-    with closing(open_database(hub.settings)) as records:
-        tokens = TokenService(records, SystemClock())
+    with closing(open_database(hub.settings)) as database:
+        tokens = TokenService(database, SystemClock())
         assert tokens.authenticate(old_token) is None
         assert tokens.authenticate((hub.settings.token_folder / "admin").read_text().strip()) is not None
     lost = f"--accept-gap {saved + 1}-{anchored}"
@@ -130,7 +130,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     hub.done("dashboard-link", "--person", "Ada", "--new-admin")
     with worker_of(hub) as worker:
         worker.indexer.run_once()
-        with worker.outbox.records.write() as unit:
+        with worker.outbox.database.write() as unit:
             require_not_dismissed(unit, node)
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
             unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
@@ -141,7 +141,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))
     assert "secret-path" not in report
     # No worker has run since the restore.
-    with closing(open_database(hub.settings)) as records, records.read() as unit:
+    with closing(open_database(hub.settings)) as database, database.read() as unit:
         assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
         with pytest.raises(NotAllowed):
             require_not_dismissed(unit, node)

@@ -30,7 +30,7 @@ class Hub:
         self.file = folder / "hub.sqlite3"
         self.scratch = folder / "scratch"
         self.scratch.mkdir()
-        self.records: DatabaseRecords = open_quick_records(self.url)
+        self.database: DatabaseRecords = open_quick_records(self.url)
         deployment = folder / "deployment.json"
         deployment.write_bytes(world.deployment.to_json())
         self.environment = {
@@ -39,7 +39,7 @@ class Hub:
             "COLLEGIUM_DEPLOYMENT_FILE": str(deployment),
             "COLLEGIUM_CONFIRMATIONS": "2",
         }
-        Indexer(self.records, world.reader, ClockDouble(), world.deployment.block, 2).run_once()
+        Indexer(self.database, world.reader, ClockDouble(), world.deployment.block, 2).run_once()
 
     def run(self, *arguments: str, **environment: str) -> tuple[int, dict[str, Any]]:
         """The exit code and the envelope of a command."""
@@ -56,7 +56,7 @@ class Hub:
 
     def audited(self) -> list[str]:
         """The operations in the audit log."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return [row.operation for row in unit[AuditRepository].rows(1, 100)]
 
 
@@ -64,7 +64,7 @@ class Hub:
 def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
     hub = Hub(played, tmp_path)
     yield hub
-    hub.records.close()
+    hub.database.close()
 
 
 def test_a_difference_is_found_and_mended(hub: Hub) -> None:
@@ -83,7 +83,7 @@ def test_a_difference_is_found_and_mended(hub: Hub) -> None:
     assert list(hub.scratch.iterdir()) == []
     assert hub.run("check")[0] == 0
     assert hub.audited() == ["check_projection", "check_projection", "rebuild_projection", "check_projection"]
-    with hub.records.read() as unit:
+    with hub.database.read() as unit:
         lease = unit.get(Lease, ONLY_ROW)
     assert lease is not None
     assert lease.expires_unix_s == 0, "a worker takes over at once"

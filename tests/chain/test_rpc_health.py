@@ -41,7 +41,7 @@ class Watch:
     """The service over two endpoints, and what came of it."""
 
     service: Witnesses
-    records: DatabaseRecords
+    database: DatabaseRecords
     clock: Clock
     avoided: list[str] = field(default_factory=list)
 
@@ -49,15 +49,15 @@ class Watch:
         """What is found when it is time to look again."""
         self.clock.unix_s += CHECKED_EVERY_S
         self.service.run_once()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return last_verdicts(unit)
 
 
 @pytest.fixture
-def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
-    records = open_quick_records(databases.new(tmp_path))
-    yield records
-    records.close()
+def database(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
+    database = open_quick_records(databases.new(tmp_path))
+    yield database
+    database.close()
 
 
 @pytest.fixture(autouse=True)
@@ -66,7 +66,7 @@ def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.chain.rpc_health.service._MAX_BLOCKS", 100_000)
 
 
-def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:
+def watch_over(database: DatabaseRecords, world: World, *urls: str) -> Watch:
     clock, avoided = Clock(), list[str]()
 
     def avoid(names: Any) -> None:
@@ -74,8 +74,8 @@ def watch_over(records: DatabaseRecords, world: World, *urls: str) -> Watch:
 
     witnesses = open_witnesses(EndpointPool(urls), world.deployment, timeout_s=5)
     chain_id = world.deployment.chain_id
-    service = Witnesses(records, clock, witnesses, chain_id, CONFIRMATIONS, avoid)
-    return Watch(service, records, clock, avoided)
+    service = Witnesses(database, clock, witnesses, chain_id, CONFIRMATIONS, avoid)
+    return Watch(service, database, clock, avoided)
 
 
 def other_chain(request: dict[str, Any], result: Any) -> Any:
@@ -130,7 +130,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
 )
 def test_a_node_that_lags_or_lies_is_named(
     played: World,
-    records: DatabaseRecords,
+    database: DatabaseRecords,
     caplog: pytest.LogCaptureFixture,
     alter: Alter,
     words: str | None,
@@ -138,7 +138,7 @@ def test_a_node_that_lags_or_lies_is_named(
 ) -> None:
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
-        watch = watch_over(records, played, url, tampered)
+        watch = watch_over(database, played, url, tampered)
         first, second = watch.look()
     assert (first.name, second.name) == ("first RPC endpoint", "second RPC endpoint")
     if words is None:
@@ -153,17 +153,17 @@ def test_a_node_that_lags_or_lies_is_named(
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))
 
 
-def test_a_dispute_is_looked_at_until_it_is_over(played: World, records: DatabaseRecords) -> None:
+def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: DatabaseRecords) -> None:
     url, alters = played.anvil.rpc_url, [other_hash]
     with tampering_proxy(url, lambda request, result: alters[0](request, result)) as tampered:
-        watch = watch_over(records, played, url, tampered)
+        watch = watch_over(database, played, url, tampered)
         assert watch.look()[1].is_disputed
         assert watch.look()[1].is_disputed
         alters[0] = honest
         assert [verdict.fault for verdict in watch.look()] == [None, None]
 
 
-def test_it_looks_now_and_then_only(played: World, records: DatabaseRecords) -> None:
+def test_it_looks_now_and_then_only(played: World, database: DatabaseRecords) -> None:
     asked: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
@@ -171,7 +171,7 @@ def test_it_looks_now_and_then_only(played: World, records: DatabaseRecords) -> 
         return result
 
     with tampering_proxy(played.anvil.rpc_url, count) as url:
-        watch = watch_over(records, played, url, played.anvil.rpc_url)
+        watch = watch_over(database, played, url, played.anvil.rpc_url)
         watch.look()
         seen = len(asked)
         watch.service.run_once()

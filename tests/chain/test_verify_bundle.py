@@ -57,8 +57,8 @@ class Scene:
         return done.exit_code, done.output
 
 
-def three_more_rows(records: DatabaseRecords, stage: Stage) -> None:
-    with records.write() as unit:
+def three_more_rows(database: DatabaseRecords, stage: Stage) -> None:
+    with database.write() as unit:
         rows = [unit[AuditRepository].append(ENTRY) for _ in range(3)]
     stage.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number)
 
@@ -66,21 +66,21 @@ def three_more_rows(records: DatabaseRecords, stage: Stage) -> None:
 @pytest.fixture(scope="module")
 def scene(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("bundle")
-    stage, records = Stage(anvil, folder / "artifacts"), open_quick_records(new_database(folder))
+    stage, database = Stage(anvil, folder / "artifacts"), open_quick_records(new_database(folder))
     task, deployment = stage.create_task(rounds=2), stage.deployment
-    three_more_rows(records, stage)
+    three_more_rows(database, stage)
     stage.play(task, stage.open_round(task), Acts())
-    three_more_rows(records, stage)
-    with records.write() as unit:
+    three_more_rows(database, stage)
+    with database.write() as unit:
         for _ in range(2):
             unit[AuditRepository].append(ENTRY)
     reader = open_reader(anvil.rpc_url, deployment)
-    Indexer(records, reader, SystemClock(), deployment.block, 0).run_once()
+    Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
     (folder / "deployment.json").write_bytes(deployment.to_json())
     (folder / "signers").write_text(COUNCIL_LINE)
-    service = EvidenceService(records, FolderArtifactStore(stage.artifacts, 1 << 20), deployment)
+    service = EvidenceService(database, FolderArtifactStore(stage.artifacts, 1 << 20), deployment)
     yield Scene(stage, folder, b"".join(service.bundle(task)))
-    records.close()
+    database.close()
 
 
 def zipped(files: Files, *more: tuple[str, bytes], compression: int = zipfile.ZIP_STORED) -> bytes:

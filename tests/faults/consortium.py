@@ -103,7 +103,7 @@ def coordinator_environment(hub: Hub) -> dict[str, str]:
     (hub.folder / "rig").mkdir()
     token_file = hub.folder / "coordinator-token"
     token_file.touch(mode=0o600)
-    token_file.write_text(TokenService(hub.records, SystemClock()).issue("coordinator", "coordinator"))
+    token_file.write_text(TokenService(hub.database, SystemClock()).issue("coordinator", "coordinator"))
     return {
         "COLLEGIUM_URL": str(hub.api.base_url),
         "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(token_file),

@@ -128,8 +128,8 @@ class Hub:
         self.deployment = self.settings.deployment()
         self.domain = self.deployment.rounds_domain
         self.views = Views(self.deployment, self.chain.call)
-        self.records = open_records(self.settings.database_url)
-        self._open.callback(self.records.close)
+        self.database = open_records(self.settings.database_url)
+        self._open.callback(self.database.close)
 
     @property
     def api(self) -> httpx.Client:
@@ -423,7 +423,7 @@ class Hub:
 
     def has_nothing_left(self) -> bool:
         """Whether everything that was recorded for the chain has come to its end."""
-        with suppress(RecordsUnavailable), self.records.read() as unit:
+        with suppress(RecordsUnavailable), self.database.read() as unit:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
         return False
 
@@ -437,7 +437,7 @@ class Hub:
         return -1 if block is None else block.number
 
     def _last_block(self) -> Block | None:
-        with suppress(RecordsUnavailable), self.records.read() as unit:
+        with suppress(RecordsUnavailable), self.database.read() as unit:
             return unit[ProjectionRepository].last_block()
         return None
 

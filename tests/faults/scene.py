@@ -292,9 +292,9 @@ def opened_scene(
             "COLLEGIUM_POLL_S": "0.01",
             "COLLEGIUM_CONFIRMATIONS": "12",
         }
-        records = open_records(url)
-        token = TokenService(records, SystemClock()).issue("admin", "admin")
-        records.close()
+        database = open_records(url)
+        token = TokenService(database, SystemClock()).issue("admin", "admin")
+        database.close()
         hub = Hub(chain, environment, folder, token, networks=networks)
         _make_ready(hub, pool)
         hub.close()

@@ -143,7 +143,7 @@ def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_
 
 def task_template(story: Story, spec: TaskSpec = SPEC) -> None:
     """A spec's base model is on task_template."""
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
             spec
         ).model_dump(mode="json")
@@ -194,7 +194,7 @@ def tell(story: Story, app: FastAPI) -> str:
 def _second_task(story: Story, services: Services) -> None:
     terms = TERMS.model_copy(update={"spec_digest": _SECOND.digest})
     story.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
         unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
     story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))

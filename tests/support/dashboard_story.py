@@ -179,12 +179,12 @@ class Story:
 
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
-        self.records = open_quick_records(database_url or new_database(folder))
+        self.database = open_quick_records(database_url or new_database(folder))
         self.artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
         for data in (SPEC.canonical_bytes(), REPORT):
             self.artifacts.put(sha256_digest(data), [data])
         self.chain = ScriptedChain()
-        self._indexer = Indexer(self.records, self.chain, self, first_block=0, confirmations=12)
+        self._indexer = Indexer(self.database, self.chain, self, first_block=0, confirmations=12)
         self.parent = TERMS.initial_adapter_digest
         self._indexes = True
 
@@ -210,7 +210,7 @@ class Story:
     def found(self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int) -> None:
         """Four networks are admitted, the task is created, and these approve it; with a pool it has money."""
         terms = TERMS.model_copy(update={**changes, "gate": ZERO_ADDRESS if pool is None else CONTRACT})
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
                 unit[NameRepository].set_name(named, name)
             unit[SpecRepository].upsert(SPEC.digest, SPEC.purpose)
@@ -344,7 +344,7 @@ class Story:
 
     def spend(self, number: int, key: str, call: Call, gas: int) -> None:
         """A mined transaction of the round."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             intent = unit[OutboxRepository].add(f"{key} {number}", call, number, self.time_unix_s)
             unit[OutboxRepository].save(
                 replace(intent, status=IntentStatus.MINED, gas_used=gas), IntentStatus.QUEUED
@@ -360,7 +360,7 @@ class Story:
             aggregate_digest=digest(f"aggregate {number}"),
             score_micronats=1,
         )
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             call = RelayAttestation(message, SIGNATURE)
             intent = unit[OutboxRepository].add(
                 f"attestation {number} {node}", call, number, self.time_unix_s
@@ -383,7 +383,7 @@ class Story:
             ],
         }
         record = EvaluationRecord(task=TASK, round=number, correct=correct, **fields | changes)
-        EvaluationService(self.records, self).record(record)
+        EvaluationService(self.database, self).record(record)
 
 
 def words(html: str) -> str:
@@ -394,7 +394,7 @@ def words(html: str) -> str:
 def session_of(story: Story, role: Role, node: str | None = None) -> str:
     """The cookie of somebody who has signed in."""
     holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
-    return SessionService(story.records, story).open(holder)
+    return SessionService(story.database, story).open(holder)
 
 
 def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
@@ -408,4 +408,4 @@ def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) 
 def app_over(story: Story, outlet: WebhookOutlet | None = None, **options: Any) -> FastAPI:
     """The hub's real application over the story's records."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
-    return create_app(story.records, story.artifacts, DEPLOYMENT, story, outlet, chosen)
+    return create_app(story.database, story.artifacts, DEPLOYMENT, story, outlet, chosen)

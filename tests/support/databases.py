@@ -95,10 +95,10 @@ def new_database(folder: Path) -> str:
 
 def open_quick_records(database_url: str) -> DatabaseRecords:
     """Records that do not wait for the disk at each commit: nobody pulls the plug of a test."""
-    records = open_records(database_url)
+    database = open_records(database_url)
     if database_url.startswith("sqlite"):
-        event.listen(records._reading, "connect", _do_not_sync)
-    return records
+        event.listen(database._reading, "connect", _do_not_sync)
+    return database
 
 
 def all_rows(database_url: str) -> dict[str, list[tuple[Any, ...]]]:
@@ -131,18 +131,18 @@ class Statement:
 
 
 @contextmanager
-def statements(records: DatabaseRecords) -> Iterator[list[Statement]]:
+def statements(database: DatabaseRecords) -> Iterator[list[Statement]]:
     """All that the records send to their database meanwhile."""
     sent: list[Statement] = []
 
     def note(_connection: object, cursor: Any, text: str, *_: object) -> None:
         sent.append(Statement(text, cursor.rowcount))
 
-    event.listen(records._reading, "after_cursor_execute", note)
+    event.listen(database._reading, "after_cursor_execute", note)
     try:
         yield sent
     finally:
-        event.remove(records._reading, "after_cursor_execute", note)
+        event.remove(database._reading, "after_cursor_execute", note)
 
 
 def _as_text(value: Any) -> Any:

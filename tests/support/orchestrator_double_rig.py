@@ -137,12 +137,12 @@ class Rig:
         self.clock = ClockDouble()
         self.chain = ChainDouble()
         self.lane = LaneDouble(self.chain)
-        self.records = open_quick_records(self.database_url)
+        self.database = open_quick_records(self.database_url)
         self.artifacts = FolderArtifactStore(folder / "artifacts", ARTIFACT_LIMIT_BYTES)
-        tokens = TokenService(self.records, self.clock)
+        tokens = TokenService(self.database, self.clock)
         self.signers = ContractSignersDouble()
         self.app = create_app(
-            self.records,
+            self.database,
             self.artifacts,
             DEPLOYMENT,
             self.clock,
@@ -158,7 +158,7 @@ class Rig:
         self.anonymous = self._client("none")
         del self.anonymous.headers["Authorization"]
         self.flower = FlowerDouble()
-        self.anchoring = AuditAnchoring(self.records, self.clock, epoch_s=1 << 40, epoch_rows=1 << 20)
+        self.anchoring = AuditAnchoring(self.database, self.clock, epoch_s=1 << 40, epoch_rows=1 << 20)
         self.worker = self.new_worker()
 
     @property
@@ -179,7 +179,7 @@ class Rig:
     def operator(self, node: str) -> TestClient:
         """The session of a node's operator."""
         if node not in self.clients:
-            token = TokenService(self.records, self.clock).issue("operator", "operator", node=node)
+            token = TokenService(self.database, self.clock).issue("operator", "operator", node=node)
             self.clients[node] = self._client(token)
         return self.clients[node]
 
@@ -199,18 +199,18 @@ class Rig:
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """A worker that has just been started, alone as far as it knows."""
-        return self._worker(self.records, lane or self.lane, self.flower, None, self.outlet)
+        return self._worker(self.database, lane or self.lane, self.flower, None, self.outlet)
 
     def new_worker_among_others(self, name: str) -> Worker:
         """A worker that has just been started and acts only while it has the lease."""
-        lease = WorkerLease(self.records, self.clock, name, LEASE_S)
-        records, lane = LeasedRecords(self.records, lease), lease.guard(self.lane, "broadcast")
+        lease = WorkerLease(self.database, self.clock, name, LEASE_S)
+        database, lane = LeasedRecords(self.database, lease), lease.guard(self.lane, "broadcast")
         outlet = replace(self.outlet, receivers=lease.guard(self.outlet.receivers, "post"))
-        return self._worker(records, lane, lease.guard(self.flower, "submit"), lease, outlet)
+        return self._worker(database, lane, lease.guard(self.flower, "submit"), lease, outlet)
 
     def _worker(
         self,
-        records: Database,
+        database: Database,
         lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,
@@ -218,16 +218,16 @@ class Rig:
     ) -> Worker:
         return Worker(
             lease=lease,
-            indexer=Indexer(records, self.chain, self.clock, 1, RULES.confirmations),
+            indexer=Indexer(database, self.chain, self.clock, 1, RULES.confirmations),
             reconciler=Reconciler(
-                records, self.chain, self.clock, starts_coordinators=True, treasury=DEPLOYMENT.treasury
+                database, self.chain, self.clock, starts_coordinators=True, treasury=DEPLOYMENT.treasury
             ),
-            outbox=OutboxProcessor(records, lane, self.chain, self.clock, RULES),
-            coordinators=Coordinators(records, flower, self.clock, follow_every_s=10),
+            outbox=OutboxProcessor(database, lane, self.chain, self.clock, RULES),
+            coordinators=Coordinators(database, flower, self.clock, follow_every_s=10),
             anchoring=self.anchoring,
             poll_s=0.01,
-            metrics=WorkerMetrics(self.records, self.chain),
-            webhooks=build_deliveries(records, outlet, self.clock),
+            metrics=WorkerMetrics(self.database, self.chain),
+            webhooks=build_deliveries(database, outlet, self.clock),
             artifacts=self.artifacts,
         )
 
@@ -238,7 +238,7 @@ class Rig:
         if self.worker.webhooks is not None:
             self.worker.webhooks.close()
         self._open.close()
-        self.records.close()
+        self.database.close()
 
     def turn(self) -> None:
         """The worker works, a block is made, the worker reads it."""
@@ -308,7 +308,7 @@ class Rig:
 
     def admit_networks(self) -> None:
         """Admit every network past the hub, each in a block and a group of its own, and name them."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             for group, network in enumerate(NETWORKS, start=1):
                 self.chain.execute_action(Admit(node=network.address, signer=network.address, group=group))
                 unit[NameRepository].set_name(network.address, network.name)

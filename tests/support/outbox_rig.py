@@ -103,17 +103,17 @@ class MortalLane:
 class MortalRecords:
     """Records of a mortal process: it may die before a commit and after it."""
 
-    records: Database
+    database: Database
     fuse: Fuse
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             yield unit
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             yield unit
             self.fuse.step()
         self.fuse.step()
@@ -123,22 +123,22 @@ class MortalRecords:
 class Setting:
     """A database, a chain, and processes that come and go."""
 
-    records: DatabaseRecords
+    database: DatabaseRecords
     chain: ChainDouble = field(default_factory=ChainDouble)
     clock: ClockDouble = field(default_factory=ClockDouble)
 
     def queue(self, key: str, call: Call) -> Intent:
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             return enqueue(unit, key, call, self.clock.unix_s)
 
     def processor(self, fuse: Fuse | None = None) -> OutboxProcessor:
         """A process that has just been started."""
         used = fuse or Fuse()
-        records, lane = MortalRecords(self.records, used), MortalLane(LaneDouble(self.chain), used)
-        return OutboxProcessor(records, lane, self.chain, self.clock, RULES)
+        database, lane = MortalRecords(self.database, used), MortalLane(LaneDouble(self.chain), used)
+        return OutboxProcessor(database, lane, self.chain, self.clock, RULES)
 
     def intents(self) -> list[Intent]:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             found = [unit[OutboxRepository].by_id(number) for number in range(1, 10)]
         return [intent for intent in found if intent is not None]
 
@@ -153,11 +153,11 @@ class Setting:
     def transactions(self, intent: Intent) -> tuple[SignedTransaction, ...]:
         assert intent.sender is not None
         assert intent.nonce is not None
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit[OutboxRepository].transactions_of(intent.sender, intent.nonce)
 
     def _is_settled(self) -> bool:
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
 
     def _work_until(self, processor: OutboxProcessor, is_done: Callable[[], bool]) -> None:

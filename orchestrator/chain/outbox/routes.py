@@ -31,7 +31,7 @@ def list_intents(
     """The hub's transactions, newest first; in one status or of one task, if wanted."""
     listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
     before = paging.number(listing, NEWEST)
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[OutboxRepository].newest_before(before, paging.limit + 1, status=status, task=task)
     return listing.answer(Page.of(found, paging.limit, lambda intent: (intent.id,)).shown_as(intent_view))
 
@@ -43,7 +43,7 @@ def get_intent(
     _: Caller,
 ) -> IntentResponse:
     """One intent."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         found = unit[OutboxRepository].by_id(intent)
     if found is None:
         raise NotFound(f"there is no intent {intent}")

@@ -95,7 +95,7 @@ class OutboxProcessor:
     twice is one transaction, and nothing else is signed for an intent whose transaction can still be mined.
     """
 
-    records: Database
+    database: Database
     lane: TransactionLane
     reader: ChainReader
     clock: Clock
@@ -108,7 +108,7 @@ class OutboxProcessor:
         Raises:
             ChainError: the chain does not answer; trying again later continues where this stopped.
         """
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             slots, queued = unit[OutboxRepository].open_slots(), unit[OutboxRepository].queued()
         jobs = self._jobs_of_slots(slots)
         # What rounds wait for goes first: the messages of members outside of them hold nobody up.
@@ -193,7 +193,7 @@ class OutboxProcessor:
             replace(intent, transaction_hash=transaction.hash, changed_unix_s=now_unix_s)
             for intent in slot.intents
         )
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit[OutboxRepository].add_transaction(slot.sender, transaction, now_unix_s)
             unit[OutboxRepository].save_all(intents, slot.status)
         return replace(slot, intents=intents, transactions=(*slot.transactions, transaction))
@@ -207,7 +207,7 @@ class OutboxProcessor:
         for nonce in range(mined_nonce, max(waiting)):
             if nonce in waiting:
                 continue
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 transactions = unit[OutboxRepository].transactions_of(self.lane.sender, nonce)
             if transactions and self._is_to_be_sent_again(transactions[-1]):
                 logger.warning("nonce %d of %s is missing: its bytes are sent again", nonce, self.lane.sender)
@@ -241,7 +241,7 @@ class OutboxProcessor:
                 replace(intent, status=after[slot.status], changed_unix_s=now_unix_s)
                 for intent in slot.intents
             ]
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 unit[OutboxRepository].save_all(sent, slot.status)
             with about(*sent):
                 logger.info("%s: sent as %s", named(sent), slot.current.hash)
@@ -256,7 +256,7 @@ class OutboxProcessor:
             logger.warning("nonce %d of %s was taken by another program", slot.nonce, slot.sender)
             return
         logger.warning("nonce %d of %s is lost for good: signed anew", slot.nonce, slot.sender)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             for intent in slot.intents:
                 unit[OutboxRepository].save(queued_again(intent, self.clock.now_unix_s()), intent.status)
             unit[OutboxRepository].forget_transactions(slot.sender, slot.nonce)
@@ -284,7 +284,7 @@ class OutboxProcessor:
         ]
         reasons = {intent.id: _reason(receipt, slot, intent) for intent in mined}
         taken = [each for each in mined if reasons[each.id] is None]
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit[OutboxRepository].save_all(taken, slot.status)
             for intent in mined:
                 if (reason := reasons[intent.id]) is not None:
@@ -322,7 +322,7 @@ class OutboxProcessor:
 
     def _is_reorganising(self) -> bool:
         """Whether something is coming back, or the last indexed block has left the chain unnoticed."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             if any(slot.status in COMING_BACK for slot in unit[OutboxRepository].open_slots()):
                 return True
             last = unit[ProjectionRepository].last_block()
@@ -344,7 +344,7 @@ class OutboxProcessor:
             for position, place in enumerate(batch.taken)
             if transaction is not None
         ]
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             for place, reason in batch.refused.items():
                 # Nothing was sent, so nothing can change this.
                 ended = replace(intents[place], is_final=True, changed_unix_s=now_unix_s)
@@ -357,7 +357,7 @@ class OutboxProcessor:
 
     def _next_nonce(self) -> int:
         """The nonce after all that were ever signed for: what a reorganisation took away comes back."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             highest = unit[OutboxRepository].highest_nonce(self.lane.sender)
         return self.lane.next_nonce() if highest is None else max(self.lane.next_nonce(), highest + 1)
 
@@ -368,13 +368,13 @@ class OutboxProcessor:
 
     def _finalise(self) -> None:
         """Make final what is deep enough, if its block is still the chain's."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             pending = unit[OutboxRepository].to_finalise(self._final_block(), _FINALISED_IN_A_PASS)
         # A batch's intents share their receipt.
         receipt_of = cache(self.lane.receipt)
         after = [(each, self._finalised(each, receipt_of(each.transaction_hash))) for each in pending]
         if after:
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 for status in IntentStatus:
                     unit[OutboxRepository].save_all(
                         [changed for before, changed in after if before.status is status], status

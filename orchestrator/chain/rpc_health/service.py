@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 class Witnesses:
     """The endpoints of the chain ``chain_id``; ``avoid`` is told which of them to ask last."""
 
-    records: Database
+    database: Database
     clock: Clock
     witnesses: Sequence[Witness]
     chain_id: int
@@ -50,7 +50,7 @@ class Witnesses:
             if self._told.get(verdict.name) != verdict.fault:
                 logger.warning("%s", verdict.fault or f"the {verdict.name} is sound again")
             self._told[verdict.name] = verdict.fault
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.execute(delete(Verdict))
             unit.add_all(verdicts)
 

@@ -56,7 +56,7 @@ def claimed(
 class WorkerLease:
     """One worker's hold on the lease."""
 
-    records: Database
+    database: Database
     clock: Clock
     holder: str
     duration_s: int
@@ -73,7 +73,7 @@ class WorkerLease:
         # Written again when a third of it has passed: every write waits for the disk.
         if held is not None and held.expires_unix_s - now_unix_s > self.duration_s * 2 // 3:
             return True
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             known = unit.get(Lease, ONLY_ROW)
             fence = None if held is None else held.fence
             seen = known and self._by_own_clock(known, now_unix_s)
@@ -109,7 +109,7 @@ class WorkerLease:
 
         That one finds out when it writes next, and takes the lease again after the block.
         """
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             known = unit.get(Lease, ONLY_ROW)
             fence = 1 if known is None else known.fence + 1
             lease = Lease(self.holder, fence, self.clock.now_unix_s() + self.duration_s)
@@ -134,7 +134,7 @@ class WorkerLease:
         """The port, whose methods that act on the world raise LeaseLost once another worker acts."""
 
         def require() -> None:
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 self.require(unit)
 
         return cast(Port, _Checked(port, methods, require))
@@ -152,7 +152,7 @@ class WorkerLease:
         """Let another worker take over at once."""
         if self._lease is None:
             return
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             known = unit.get(Lease, ONLY_ROW)
             if known is not None and known.fence == self._lease.fence:
                 known.expires_unix_s = 0
@@ -163,23 +163,23 @@ class WorkerLease:
 class LeasedRecords:
     """``Database`` whose writes are all done under the lease, or not at all."""
 
-    records: Database
+    database: Database
     lease: WorkerLease
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that changes nothing."""
-        return self.records.read()
+        return self.database.read()
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed under the lease. Raises LeaseLost."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             self.lease.require(unit)
             yield unit
 
     def version(self) -> int | None:
         """A number that changes whenever anything is written; None when that cannot be told at once."""
-        return self.records.version()
+        return self.database.version()
 
 
 class _Checked:

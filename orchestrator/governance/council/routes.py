@@ -56,7 +56,7 @@ def list_actions(
 ) -> ListPage[GovernanceActionResponse]:
     """Orders, newest first."""
     listing = Listing(f"{status or 'all'} orders", (int,))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return listing.response(
             load_actions(unit, services.clock, paging.after(listing), paging.limit, status)
         )

@@ -61,7 +61,7 @@ _TRANSIENT_ERRORS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures"
 class GovernanceActionService:
     """What adds an order raises as ``check_call`` does, InvalidGovernanceActionError, and Conflict past the bound."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     deployment: Deployment
     clock: Clock
@@ -69,24 +69,24 @@ class GovernanceActionService:
 
     def council(self) -> CouncilResponse:
         """The council as the chain has it. Raises Unavailable."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return CouncilResponse.from_source(_council(unit))
 
     def get(self, digest: str) -> GovernanceActionResponse:
         """One order. Raises NotFound."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return self._response(unit, digest)
 
     def admit(self, call: Admit, name: str) -> GovernanceActionResponse:
         """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             self.name_node(unit, call.node, name)
             return self.draft(unit, call)
 
     def create_task(self, name: str, terms: Terms) -> GovernanceActionResponse:
         """Draft a task's creation, and name it. Errors as ``draft`` and ``check_stored_task``."""
         check_stored_task(self.artifacts, terms)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit[NameRepository].set_name(terms.spec_digest, name)
             return self.draft(unit, CreateTask(terms=terms))
 
@@ -94,7 +94,7 @@ class GovernanceActionService:
         self, call: Pause | Unpause | Cancel, expected: frozenset[str] | None
     ) -> GovernanceActionResponse:
         """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             check_version(version_of_task(build_task_response(unit, task_of_unit(unit, call.task))), expected)
             return self.draft(unit, call)
 
@@ -102,7 +102,7 @@ class GovernanceActionService:
         """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
         if isinstance(call, CreateTask):
             check_stored_task(self.artifacts, call.terms)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             return self.draft(unit, call)
 
     def draft(self, unit: UnitOfWork, call: GovernanceCall) -> GovernanceActionResponse:
@@ -166,7 +166,7 @@ class GovernanceActionService:
         """
         digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             file.action.require_current(chain_time_unix_s(unit, self.clock))
             limit = MAX_ACTIONS if is_admin else MAX_ACTIONS // 2
             record = unit[GovernanceActionRepository].get(digest) or self._add(unit, file.action, limit)
@@ -182,7 +182,7 @@ class GovernanceActionService:
 
     def discard(self, digest: str) -> None:
         """Forget an order; copies of its signatures stay good. Raises NotFound, Conflict."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if self._response(unit, digest).status in ("sending", "executed"):
                 raise Conflict("the order is on chain, or on its way there")
             unit[GovernanceActionRepository].remove(digest)
@@ -191,7 +191,7 @@ class GovernanceActionService:
         """The checks that ask the chain or read files, hence outside of any unit."""
         file.action.require_for(self.deployment)
         digest = file.action.digest
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             known, given = (
                 unit[GovernanceActionRepository].get(digest),
                 filter_member_signatures(file, _council(unit)),
@@ -249,15 +249,15 @@ def load_actions(
     return Page.of(answers, limit, lambda response: (numbers[response.action],))
 
 
-def release_actions(records: Database, clock: Clock) -> None:
+def release_actions(database: Database, clock: Clock) -> None:
     """For the worker: queue the orders that a change of the council, or a reorganisation, has made ready."""
     now_unix_s = clock.now_unix_s()
-    with records.read() as unit:
+    with database.read() as unit:
         council = unit[ProjectionRepository].council() or CouncilState()
         unsent = unit[GovernanceActionRepository].unsent(council.threshold, chain_time_unix_s(unit, clock))
         ready = [record.digest for record in reversed(unsent) if _call_to_send(unit, record, now_unix_s)]
     for digest in ready:
-        with records.write() as unit:
+        with database.write() as unit:
             if (record := unit[GovernanceActionRepository].get(digest)) and (
                 call := _call_to_send(unit, record, now_unix_s)
             ):

@@ -28,7 +28,7 @@ def list_task_templates(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[TaskTemplateResponse]:
     """The base models that a draft can choose from, by digest."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
     return _TASK_TEMPLATES.response(
         Page.within(

@@ -57,7 +57,7 @@ class _BuildResult:
 class DraftService:
     """Makes specs of task_templates and drafts."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     actions: GovernanceActionService
 
@@ -65,7 +65,7 @@ class DraftService:
         """Offer a stored spec as a template. Raises Conflict past the bound, else as ``stored_spec``."""
         spec = stored_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if (
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())
                 >= MAX_TASK_TEMPLATES
@@ -77,7 +77,7 @@ class DraftService:
 
     def delete_template(self, spec_digest: str) -> None:
         """Take an task_template off the list; tasks that were made of it stay as they are. Raises NotFound."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
                 raise NotFound(f"the hub has no task_template {spec_digest}")
             note.task_template = None
@@ -107,7 +107,7 @@ class DraftService:
             self.artifacts.put(spec.initial_adapter_digest, chunks, spec.manifest.file_bytes)
         self.artifacts.put(spec.digest, [spec.canonical_bytes()])
         check_stored_task(self.artifacts, terms)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if error := self._check_name(unit, spec.name, terms):
                 raise error
             unit[NameRepository].set_name(spec.digest, spec.name)
@@ -119,7 +119,7 @@ class DraftService:
 
     def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
         """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             terms, names = task_of_unit(unit, task).terms, unit[SpecRepository].names()
             requested_nodes = (
                 unit[SpecRepository].summaries([terms.spec_digest])[terms.spec_digest].requested_nodes
@@ -131,7 +131,7 @@ class DraftService:
 
     def _build(self, draft: TaskDraft) -> _BuildResult:
         built = _BuildResult()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             chain = unit[ProjectionRepository]
             is_known = any(
                 each.task_template == draft.task_template for each in unit[SpecRepository].task_templates()
@@ -154,7 +154,7 @@ class DraftService:
             built.requested_nodes = resolve_requested_nodes(draft, groups)
         except InvalidDraftError as error:
             built.error = error
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             built.error = self._check_name(unit, draft.name, built.terms) or built.error
         return built
 
@@ -202,9 +202,9 @@ class DraftService:
         return None
 
 
-def index_new_specs(records: Database, artifacts: ArtifactStore) -> None:
+def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
     """For the worker: note the purpose of tasks that came with a finished spec, and task_template what is new."""
-    with records.read() as unit:
+    with database.read() as unit:
         unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
     for digest in unread:
         try:
@@ -214,7 +214,7 @@ def index_new_specs(records: Database, artifacts: ArtifactStore) -> None:
         except (Unavailable, OSError) as error:
             logger.warning("a task's spec is read later: %s", error)
             return
-        with records.write() as unit:
+        with database.write() as unit:
             task_templates = unit[SpecRepository].task_templates()
             note = unit[SpecRepository].upsert(digest, None if spec is None else spec.purpose)
             if spec is None or len(task_templates) >= MAX_TASK_TEMPLATES:

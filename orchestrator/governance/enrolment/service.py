@@ -52,7 +52,7 @@ class WrongCheckNumberError(UnprocessableError):
 class EnrolmentService:
     """Invites, statements and decisions."""
 
-    records: Database
+    database: Database
     deployment: Deployment
     clock: Clock
     signatures: SignatureService
@@ -66,7 +66,7 @@ class EnrolmentService:
         """
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             self.actions.free_name(unit, network)
             record = InviteRecord(invite_digest(secret), network, group, now_unix_s, now_unix_s + ttl_s)
             record.issuers = collect_issuers(unit, caller, now_unix_s)
@@ -89,7 +89,7 @@ class EnrolmentService:
         self, secret: str, statement: Enrolment, signature: str, accepted: SignatureClaim | None
     ) -> EnrolmentResponse:
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             found = unit.scalar(select(InviteRecord).filter_by(digest=invite_digest(secret)))
             if found is not None:
                 identify(found.network, _INVITED, f"{_INVITED}:{found.network}")
@@ -114,12 +114,12 @@ class EnrolmentService:
 
     def list(self, after: Key | None, limit: int) -> Page[EnrolmentResponse]:
         """Enrolments, oldest first."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_response)
 
     def get(self, enrolment: int) -> EnrolmentResponse:
         """One enrolment. Raises NotFound."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return _response(_record(unit, enrolment))
 
     def approve(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
@@ -134,7 +134,7 @@ class EnrolmentService:
             Conflict: the node was admitted otherwise, or another one has the name.
         """
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = _record(unit, enrolment)
             statement = _response(record).statement
             if check_number is not None:
@@ -148,7 +148,7 @@ class EnrolmentService:
 
     def end(self, enrolment: int) -> EnrolmentDecisionResponse:
         """Free the network's name and keys, and draft the node's dismissal. Raises NotFound, Conflict."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = _record(unit, enrolment)
             if record.status not in ("approved", "ended"):
                 raise Conflict(f"enrolment {record.id} is {record.status}, not approved")
@@ -168,7 +168,7 @@ class EnrolmentService:
             Conflict: it was approved or refused before.
         """
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             record = _record(unit, enrolment)
             _decide(record, "refused", now_unix_s)
             record.reason = reason

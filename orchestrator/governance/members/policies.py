@@ -39,13 +39,13 @@ NO_POLICY = "none"
 class PolicyService:
     """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def policy(self, caller: Principal, node: str) -> PolicyVersion:
         """A network's policy as it is now. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             node_of_unit(unit, node)
             newest = _newest_policy(unit, node)
         if newest is None:
@@ -55,7 +55,7 @@ class PolicyService:
     def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
         """The versions of a network's policy, oldest first. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             node_of_unit(unit, node)
             return unit.page(select(PolicyVersion).filter_by(node=node), PolicyVersion.version, after, limit)
 
@@ -71,7 +71,7 @@ class PolicyService:
         """
         require_operator(caller, node)
         canonical = _canonical(document)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             node_of_unit(unit, node)
             newest = _newest_policy(unit, node)
             check_version(NO_POLICY if newest is None else newest.digest, expected)

@@ -54,7 +54,7 @@ class SignatureCheckRequest(Body):
 def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeResponse]:
     """All nodes ever admitted, by address."""
     (after,) = paging.after(_NODES) or ("",)
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         names = unit[NameRepository].names()
         found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
         views = [build_node_response(unit, state, names.get(state.node)) for state in found]
@@ -72,7 +72,7 @@ def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> Gove
 @router.get("/{node}")
 def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
     """One node."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return build_node_response(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
 
 

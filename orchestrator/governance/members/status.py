@@ -25,14 +25,14 @@ NO_STATUS = NetworkStatusResponse(last_contact_unix_s=None, certificate_expires_
 class StatusService:
     """Takes what networks declare. The same again is no change: no audit row, and no event."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
         """Replace a network's status. Raises NotAllowed, NotFound."""
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             node_of_unit(unit, node)
             before = load_statuses(unit, node).get(node, NO_STATUS)
             unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s))
@@ -65,7 +65,7 @@ class StatusService:
     ) -> SiteEgressResponse:
         """Replace the summary of a declared site. Raises NotAllowed, NotFound."""
         require_operator(caller, node)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             site = unit.get(Site, (node, name))
             if site is None:
                 raise NotFound(f"{node} has declared no site {name}")

@@ -32,7 +32,7 @@ class PolicyRequest(Body):
 def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusResponse:
     """A network's sites, by name, and what ails them; an operator sees those of its own network."""
     permissions.require_node(caller, node)
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         node_of_unit(unit, node)
         return load_statuses(unit, node).get(node, NO_STATUS)
 
@@ -52,7 +52,7 @@ def list_egress(
     """What left those sites of a network that say it, by name; an operator sees its own network's."""
     permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         node_of_unit(unit, node)
         found = load_egress(unit, node)
     return listing.response(

@@ -65,7 +65,7 @@ def list_withdrawals(
 ) -> ListPage[WithdrawalResponse]:
     """Withdrawals, oldest first; an operator sees those of its own network."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
         return _WITHDRAWALS.response(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
 
@@ -73,7 +73,7 @@ def list_withdrawals(
 @router.get("/withdrawals/{withdrawal}")
 def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalResponse:
     """One withdrawal, with the models that follow from it now."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return load_withdrawal(unit, withdrawal, caller.node)
 
 
@@ -90,5 +90,5 @@ def list_privacy_spent(
     task: TaskInPath, services: ServicesOfApp, _: Caller
 ) -> ListPage[PrivacySpentResponse]:
     """What each network's hospitals declare of their updates for a task; all on one page."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return ListPage(items=tuple(load_privacy_spent(unit, task)), next_cursor=None)

@@ -31,7 +31,7 @@ MAX_OPEN = 100
 class WithdrawalService:
     """Keeps withdrawals, and what was done about them."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def report(
@@ -39,7 +39,7 @@ class WithdrawalService:
     ) -> WithdrawalResponse:
         """Keep a network's withdrawal. Raises NotAllowed, NotFound, UnprocessableError, Conflict."""
         require_operator(caller, node)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             round_of_unit(unit, task, first_round)
             if unit[ProjectionRepository].approval(task, node) is None:
                 raise UnprocessableError(f"{node} never approved task {task}", code="not_approved")
@@ -53,7 +53,7 @@ class WithdrawalService:
         self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
     ) -> WithdrawalResponse:
         """Say what was done, in place of what was said before. Raises NotFound, UnprocessableError."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             found = load_withdrawal(unit, number)
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
                 return found

@@ -23,17 +23,17 @@ _ROUNDS_AT_A_TIME = 50
 class EvidenceService:
     """Who takes a stream closes it."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     deployment: Deployment
 
     def audit_log(self) -> Generator[bytes]:
         """The whole log."""
-        return log_pieces(self.records)
+        return log_pieces(self.database)
 
     def bundle(self, task: int) -> Generator[bytes]:
         """A task's bundle. Raises NotFound, before the first piece is asked for."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             state, epochs = task_of_unit(unit, task), select(AuditEpoch).order_by(AuditEpoch.first)
             index = Index(
                 task=task,
@@ -42,7 +42,7 @@ class EvidenceService:
                 last_audit_row=last_row_number(unit),
                 anchors=tuple(map(ListedAnchor.model_validate, unit.scalars(epochs))),
             )
-        log = log_pieces(self.records, index.last_audit_row)
+        log = log_pieces(self.database, index.last_audit_row)
         return bundle_pieces(index, self.deployment, log, self._stored(state))
 
     def _stored(self, task: TaskState) -> Iterator[tuple[str, Generator[bytes]]]:
@@ -56,7 +56,7 @@ class EvidenceService:
         """Only what the chain has made public: nothing that is behind a seal."""
         yield from (task.terms.spec_digest, task.terms.initial_adapter_digest)
         for after in range(0, task.rounds_requested, _ROUNDS_AT_A_TIME):
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 rounds = unit[ProjectionRepository].rounds_after(task.task, after, _ROUNDS_AT_A_TIME)
             for state in rounds:
                 for proposal in state.proposals:

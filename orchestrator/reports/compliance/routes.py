@@ -44,7 +44,7 @@ def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) 
 @router.get("/tasks/{task}/processing-record")
 def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordResponse:
     """What the hub knows for the record of processing activities, and what the controller must add."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
 
 

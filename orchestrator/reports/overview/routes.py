@@ -14,5 +14,5 @@ router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=Authentic
 @router.get("")
 def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewResponse:
     """What waits for the caller's decision, and what is degraded: the dashboard's first page."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return build_overview(Consortium(unit, services.clock), caller)

@@ -53,7 +53,7 @@ def list_absences(
     task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller
 ) -> AbsenceList:
     """Who did not hand in what a phase asked of it, or cannot at the moment, and why; by phase."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return _absent(unit, round_of_unit(unit, task, round_number))
 
 
@@ -71,7 +71,7 @@ def report_absences(
     notes = [
         AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items
     ]
-    with services.records.write() as unit:
+    with services.database.write() as unit:
         state = round_of_unit(unit, task, round_number)
         for note in notes:
             if note.node not in state.drawn:

@@ -22,7 +22,7 @@ def list_comments(
     task: TaskInPath, services: ServicesOfApp, caller: Caller, number: OfRound = 0
 ) -> ListPage[CommentResponse]:
     """The comments on a task or on one of its rounds, all on one page; an operator sees its network's."""
-    with services.records.read() as unit:
+    with services.database.read() as unit:
         return ListPage(items=tuple(load_comments(unit, caller, [(task, number)])), next_cursor=None)
 
 

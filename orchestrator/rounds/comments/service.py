@@ -32,13 +32,13 @@ class CommentRequest(Body):
 class CommentService:
     """A second comment of a kind takes the place of the first. All raise NotAllowed and NotFound."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def decline(self, caller: Principal, task: int, node: str, request: CommentRequest) -> CommentResponse:
         """A network says that it will not approve a task. Raises Conflict while its approval stands."""
         permissions.require_node(caller, node)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             node_of_unit(unit, node)
             if node in task_of_unit(unit, task).approved:
                 raise Conflict("the network has approved the task; `collegium node revoke` takes that back")
@@ -49,7 +49,7 @@ class CommentService:
     ) -> CommentResponse:
         """A network's word on its fault, or an admin's that it stands; ``subject`` is task, round, node."""
         permissions.require_node(caller, subject[2])
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             result = unit[ProjectionRepository].result(*subject)
             if result is None or result.fault is Fault.NONE:
                 raise NotFound("this node has no fault in that round")

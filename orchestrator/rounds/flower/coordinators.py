@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 class Coordinators:
     """The hub's Flower runs; ``follow_every_s`` apart, because asking costs seconds of CPU."""
 
-    records: Database
+    database: Database
     flower: FlowerRuns
     clock: Clock
     follow_every_s: int
@@ -51,7 +51,7 @@ class Coordinators:
         """Ask after runs whose turn it is; whether a submission or an answer came in since the last call."""
         done = [number for number, future in self._busy.items() if future.done()]
         answers = [self._busy.pop(number) for number in done]
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             query = select(FlowerRunRecord).where(FlowerRunRecord.status.in_(UNFINISHED))
             unfinished = unit.scalars(query.order_by(FlowerRunRecord.id)).all()
         now_unix_s = self.clock.now_unix_s()
@@ -104,7 +104,7 @@ class Coordinators:
         now_unix_s = self.clock.now_unix_s()
         run.status, run.changed_unix_s, run.error = status, now_unix_s, error and error[:ERROR_LENGTH]
         facts = {"run": run.run_id, "status": run.status, "error": run.error}
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.merge(run)
             announcement = Announcement("coordinator." + run.status, run.task, run.round, facts=facts)
             unit[StreamRepository].append(announcement, now_unix_s)

@@ -56,7 +56,7 @@ class _RelayRequest:
 class MessageService:
     """Takes messages of nodes; ``deployment`` names the contracts that they sign for."""
 
-    records: Database
+    database: Database
     artifacts: ArtifactStore
     deployment: Deployment
     clock: Clock
@@ -87,7 +87,7 @@ class MessageService:
     def _relay(self, request: _RelayRequest) -> Intent:
         if isinstance(request.call, RelayProposal):
             # Its adapter is read outside of any unit, and only when all else is right.
-            with self.records.read() as unit:
+            with self.database.read() as unit:
                 (known,) = self._validate_all(unit, [request])
                 if isinstance(known, Exception):
                     raise known
@@ -99,12 +99,12 @@ class MessageService:
 
     def _relay_all(self, sent: Sequence[_RelayRequest]) -> list[Intent | Exception]:
         """Check and record messages that came in at the same time, in one transaction."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             outcomes = self._validate_all(unit, sent)
             checked_at = unit[ProjectionRepository].last_block()
         if all(outcomes):
             return [outcome for outcome in outcomes if outcome is not None]
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != checked_at:
                 # Again, because the round may have moved since.
                 outcomes = self._validate_all(unit, sent)
@@ -181,13 +181,13 @@ class MessageService:
             NotFound: it was never admitted.
             TooManyRequests, Unavailable: as ``SignatureService.accept``.
         """
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             state = node_of_unit(unit, node)
         return self.signatures.is_valid(SignatureClaim(state.signer, digest, signature))
 
     def _relay_node_message(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
         key = message_key(call)
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             known = unit[OutboxRepository].by_key(key)
             if known is not None and _is_duplicate(known, call):
                 return known

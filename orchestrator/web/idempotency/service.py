@@ -24,7 +24,7 @@ RUNNING_S = 120
 class IdempotencyService:
     """Claims, keeps and gives back; the claim of a process that died before its answer ends after a while."""
 
-    records: Database
+    database: Database
     clock: Clock
 
     def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> KeptRequest:
@@ -39,7 +39,7 @@ class IdempotencyService:
         scope = sha256(f"{owner}\n{operation}\n{key}".encode()).hexdigest()
         fingerprint = sha256(request).hexdigest()
         account, _ = asker()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.execute(delete(KeptRequest).where(KeptRequest.claimed_unix_s <= now_unix_s - KEPT_S))
             known = unit.get(KeptRequest, scope)
             if known is None and unit.count(KeptRequest, KeptRequest.account == account) >= MAX_KEYS:
@@ -68,7 +68,7 @@ class IdempotencyService:
 
     def finish(self, claimed: KeptRequest, status: int, headers: dict[str, str], body: bytes | None) -> None:
         """Keep the answer; nothing happens when the claim was given to somebody else meanwhile."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             known = unit.get(KeptRequest, claimed.scope)
             if known is not None and known.claim == claimed.claim:
                 known.status, known.headers, known.body = status, headers, body
@@ -76,5 +76,5 @@ class IdempotencyService:
 
     def release(self, claimed: KeptRequest) -> None:
         """Forget a request that has no answer to keep, so that it can be sent again."""
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             unit.execute(delete(KeptRequest).filter_by(scope=claimed.scope, claim=claimed.claim))

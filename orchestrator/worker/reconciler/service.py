@@ -30,7 +30,7 @@ class Decided:
 class Reconciler:
     """Turns the projection into intents, and into coordinators to start if this hub ``conducts``."""
 
-    records: Database
+    database: Database
     reader: ChainReader
     clock: Clock
     starts_coordinators: bool
@@ -41,15 +41,15 @@ class Reconciler:
     def run_once(self) -> Decided:
         """Record what is due. Raises ChainError."""
         now_unix_s = self.clock.now_unix_s()
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
         # The next block's, at a guess: an idle chain may make none, and a chain may be ahead of this machine.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
         due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             if not any(self._wanted(unit, tasks, due, block_unix_s)):
                 return Decided()
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 return Decided()
             # Decided again under the write lock: the API may have written in between.

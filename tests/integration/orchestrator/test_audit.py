@@ -238,7 +238,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
 
 
 def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for number in range(1, 26):
             unit[AuditRepository].append(
                 ENTRY.model_copy(update={"operation": "rare" if number == 23 else "usual"})
@@ -279,14 +279,14 @@ def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenti
 
 
 def rows_of(rig: Rig) -> list[tuple[str, int | None, str | None]]:
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         return [(row.principal, row.task, row.reason) for row in unit[AuditRepository].rows(1, 10_000)]
 
 
 def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
     now_s = [0.0]
-    refusals = RefusalLog(rig.records, rig.clock, lambda: now_s[0])
-    audit = AuditService(rig.records, rig.clock, refusals)
+    refusals = RefusalLog(rig.database, rig.clock, lambda: now_s[0])
+    audit = AuditService(rig.database, rig.clock, refusals)
     for number in range(1, 2_001):
         audit.refuse(attempt(task=number))
         now_s[0] += 0.01
@@ -294,7 +294,7 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
     assert rows_of(rig) == [(ANONYMOUS, 1, "unauthenticated")]
     rig.clock.unix_s += WINDOW_S
     for _ in range(2):
-        write_counts(rig.records, rig.clock.unix_s)
+        write_counts(rig.database, rig.clock.unix_s)
     assert rows_of(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
     now_s[0] += 1
     audit.refuse(attempt(task=7))
@@ -302,7 +302,7 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
 
 
 def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None:
-    audit = AuditService(rig.records, rig.clock, RefusalLog(rig.records, rig.clock))
+    audit = AuditService(rig.database, rig.clock, RefusalLog(rig.database, rig.clock))
     for _ in range(3):
         for task in range(1, MAX_TOLD_APART + 6):
             audit.refuse(attempt("aurora", task, "not_found"))
@@ -312,7 +312,7 @@ def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None
     assert [task for principal, task, _ in rows if principal == "aurora"] == [*range(1, MAX_TOLD_APART + 2)]
     assert ("borealis", 1, "unauthenticated") in rows, "others have rows of their own"
     rig.clock.unix_s += WINDOW_S
-    write_counts(rig.records, rig.clock.unix_s)
+    write_counts(rig.database, rig.clock.unix_s)
     counts = [int((reason or "").split()[1]) for _, _, reason in rows_of(rig)[len(rows) :]]
     assert len(rows) + sum(counts) == 3 * (MAX_TOLD_APART + 5) + 1, "nobody's refusal is lost"
 
@@ -324,7 +324,7 @@ def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
     approval = {"message": {"task": 7, "node": node}, "signature": "0x"}
     token = {"Authorization": f"Bearer {secret}"}
     assert rig.anonymous.post("/v1/tasks/7/approvals", json=approval, headers=token).status_code == 422
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         _, refused = unit[AuditRepository].rows(1, 10)
         assert (refused.principal, refused.task, refused.node) == (ANONYMOUS, 7, node)
         # An epoch is closed for it in its time, not after a day.
@@ -335,7 +335,7 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
     node = NETWORKS[0].address
     names = [f"token {place}" for place in range(4)]
     for name in names:
-        secret = TokenService(rig.records, rig.clock).issue("operator", name, node=node)
+        secret = TokenService(rig.database, rig.clock).issue("operator", name, node=node)
         token = {"Authorization": f"Bearer {secret}"}
         for task in range(1, MAX_TOLD_APART // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
@@ -351,10 +351,10 @@ def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
         def write(self) -> AbstractContextManager[UnitOfWork]:
             nonlocal writes
             writes += 1
-            return rig.records.write()
+            return rig.database.write()
 
     refusals = RefusalLog(cast(Database, Counted()), rig.clock, lambda: 0.0)
-    audit = AuditService(rig.records, rig.clock, refusals)
+    audit = AuditService(rig.database, rig.clock, refusals)
     for task in range(1, 5 * MAX_TOLD_APART):
         audit.refuse(attempt("aurora", task))
     assert writes <= MAX_TOLD_APART + 1
@@ -364,14 +364,14 @@ def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
     """Two refusals at the same moment: the second had to wait for whoever was refused next."""
     passed_s = [0.0]
     audit = AuditService(
-        rig.records, rig.clock, RefusalLog(rig.records, rig.clock, monotonic_s=lambda: passed_s[0])
+        rig.database, rig.clock, RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
     )
     tasks = range(1, MAX_TOLD_APART + 3)
     for task in tasks:
         if task == MAX_TOLD_APART + 1:
             passed_s[0] += WINDOW_S
             rig.clock.unix_s += WINDOW_S
-            write_counts(rig.records, rig.clock.unix_s)
+            write_counts(rig.database, rig.clock.unix_s)
         audit.refuse(attempt("aurora", task))
     assert [task for _, task, _ in rows_of(rig)] == [*tasks]
 
@@ -390,16 +390,16 @@ def test_the_log_can_only_grow(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
     assert public == writing | {"last", "search", "tells_of", "rows", "first_not_in", "last_epoch"}
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         first = unit[AuditRepository].append(ENTRY)
     # The schema itself lets nothing else follow the same row.
-    with pytest.raises(IntegrityError), rig.records._writing.begin() as connection:
+    with pytest.raises(IntegrityError), rig.database._writing.begin() as connection:
         connection.execute(AuditRowRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
 
 
 def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
     def changes(work: Callable[[UnitOfWork], object]) -> bool:
-        with rig.records.write() as unit:
+        with rig.database.write() as unit:
             work(unit)
             return unit.take_changes() and not unit.take_changes()
 
@@ -460,10 +460,10 @@ def test_two_processes_write_one_chain(tmp_path: Path, databases: Databases) -> 
     for writer in writers:
         writer.communicate("go\n", timeout=60)
         assert writer.returncode == 0
-    records = open_records(url)
-    with records.read() as unit:
+    database = open_records(url)
+    with database.read() as unit:
         rows = list(unit[AuditRepository].rows(1, 1000))
-    records.close()
+    database.close()
     assert len(rows) == 2 * each
     assert_is_one_chain([row.model_dump() for row in rows])
     assert {row.principal for row in rows} == {"a", "b"}

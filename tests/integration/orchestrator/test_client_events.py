@@ -41,8 +41,8 @@ class Hub:
 
     def __init__(self, folder: Path) -> None:
         self.database_url = new_database(folder)
-        self.records = open_records(self.database_url)
-        self.tokens = TokenService(self.records, SystemClock())
+        self.database = open_records(self.database_url)
+        self.tokens = TokenService(self.database, SystemClock())
         self.url = f"http://127.0.0.1:{free_ports(1)[0]}"
         (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
         self._log = folder / "serve.log"
@@ -69,7 +69,7 @@ class Hub:
 
     def happen(self, count: int) -> None:
         for _ in range(count):
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 unit[StreamRepository].append(Announcement("round.training", task=1, round=1), 0)
 
     def token(self, role: Role) -> str:
@@ -90,7 +90,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
     hub.start()
     yield hub
     hub.kill()
-    hub.records.close()
+    hub.database.close()
 
 
 class Following:

@@ -37,10 +37,10 @@ MAX_BASE_UNITS = (1 << 256) - 1
 
 
 @pytest.fixture
-def records(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
-    records = open_records(databases.new(tmp_path))
-    yield records
-    records.close()
+def database(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
+    database = open_records(databases.new(tmp_path))
+    yield database
+    database.close()
 
 
 def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
@@ -59,61 +59,61 @@ def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
     opened.dispose()
 
 
-def test_a_unit_is_all_or_nothing(records: DatabaseRecords) -> None:
+def test_a_unit_is_all_or_nothing(database: DatabaseRecords) -> None:
     def fail_halfway() -> None:
-        with records.write() as unit:
+        with database.write() as unit:
             unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
             unit[StreamRepository].append(Announcement("something"), 0)
             raise RuntimeError
 
     with pytest.raises(RuntimeError):
         fail_halfway()
-    with records.read() as unit:
+    with database.read() as unit:
         assert unit[OutboxRepository].by_key("a") is None
         assert unit[StreamRepository].last_id() == 0
 
 
-def test_a_reading_unit_changes_nothing(records: DatabaseRecords) -> None:
-    with records.read() as unit:
+def test_a_reading_unit_changes_nothing(database: DatabaseRecords) -> None:
+    with database.read() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
-    with records.read() as unit:
+    with database.read() as unit:
         assert unit[OutboxRepository].by_key("a") is None
 
 
-def test_a_key_is_taken_once(records: DatabaseRecords) -> None:
-    with records.write() as unit:
+def test_a_key_is_taken_once(database: DatabaseRecords) -> None:
+    with database.write() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
-    with pytest.raises(Conflict), records.write() as unit:
+    with pytest.raises(Conflict), database.write() as unit:
         unit[OutboxRepository].add("a", Advance(1), 1, 0)
 
 
-def test_amounts_of_256_bits_survive(records: DatabaseRecords) -> None:
+def test_amounts_of_256_bits_survive(database: DatabaseRecords) -> None:
     group, terms = (1 << 64) - 1, task_terms()
     money = TreasuryState(funded=MAX_BASE_UNITS, claimed={group: MAX_BASE_UNITS - 1})
     state = TaskState(1, terms, terms.initial_adapter_digest, points={group: -1}, treasury=money)
-    with records.write() as unit:
+    with database.write() as unit:
         unit[ProjectionRepository].save(state)
-    with records.read() as unit:
+    with database.read() as unit:
         assert unit[ProjectionRepository].task(1) == state
 
 
-def test_the_newest_faults_are_by_block_and_not_by_task(records: DatabaseRecords) -> None:
+def test_the_newest_faults_are_by_block_and_not_by_task(database: DatabaseRecords) -> None:
     older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MAX_BASE_UNITS, 9), changed_block=1)
     newer = replace(older, task=1, changed_block=2)
-    with records.write() as unit:
+    with database.write() as unit:
         unit[ProjectionRepository].save(older, newer, replace(newer, round=2, points=5, fault=Fault.NONE))
-    with records.read() as unit:
+    with database.read() as unit:
         assert unit[ProjectionRepository].newest_faults(9) == [newer, older]
         assert unit[ProjectionRepository].newest_faults(1) == [newer]
         assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
 
 
-def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: DatabaseRecords) -> None:
+def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: DatabaseRecords) -> None:
     first, second, third = (
         ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
     )
     other = ApprovalState(10, OTHER, "another policy", DIGEST, 5)
-    with records.write() as unit:
+    with database.write() as unit:
         unit[ProjectionRepository].save(first, other, second, third)
         assert unit[ProjectionRepository].approvals(1) == {NODE: third}
         assert unit[ProjectionRepository].approved_policies(NODE) == {"policy 0", "policy 1", "policy 2"}
@@ -124,12 +124,12 @@ def test_a_rewind_takes_back_versions_and_what_they_are_found_by(records: Databa
         assert list(unit[ProjectionRepository].rows()) == []
 
 
-def test_a_document_of_another_version_says_how_it_is_mended(records: DatabaseRecords) -> None:
-    with records.write() as unit:
+def test_a_document_of_another_version_says_how_it_is_mended(database: DatabaseRecords) -> None:
+    with database.write() as unit:
         unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
         (row,) = unit[ProjectionRepository].rows()
         unit[ProjectionRepository].replace([replace(row, values={**row.values, "body": "{}"})])
-    with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), records.read() as unit:
+    with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), database.read() as unit:
         unit[ProjectionRepository].nodes()
 
 
@@ -168,8 +168,8 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     one, other = open_records(url), open_records(url)
     with one.write() as unit:
         unit[StreamRepository].append(Announcement("first"), 0)
-        for records in (one, other):
-            with pytest.raises(RecordsUnavailable), records.write() as second:
+        for database in (one, other):
+            with pytest.raises(RecordsUnavailable), database.write() as second:
                 second[StreamRepository].last_id()
     with other.write() as unit:
         unit[StreamRepository].append(Announcement("free again"), 0)
@@ -177,23 +177,23 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     other.close()
 
 
-def test_many_writers_wait_for_one_another(records: DatabaseRecords) -> None:
+def test_many_writers_wait_for_one_another(database: DatabaseRecords) -> None:
     def append(number: int) -> None:
-        with records.write() as unit:
+        with database.write() as unit:
             # Reads first, then writes: without the lock taken at the start this would fail under contention.
             unit[StreamRepository].last_id()
             unit[StreamRepository].append(Announcement("n", facts={"number": number}), 0)
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(append, range(40)))
-    with records.read() as unit:
+    with database.read() as unit:
         lines = unit[StreamRepository].after(0, 100)
     assert [line.id for line in lines] == list(range(1, 41))
     assert sorted(line.announcement.facts["number"] for line in lines) == list(range(40))
 
 
 def test_a_database_without_tables_is_unavailable(tmp_path: Path, databases: Databases) -> None:
-    records = open_records(databases.empty(tmp_path))
-    with pytest.raises(RecordsUnavailable), records.read() as unit:
+    database = open_records(databases.empty(tmp_path))
+    with pytest.raises(RecordsUnavailable), database.read() as unit:
         unit[ProjectionRepository].nodes()
-    records.close()
+    database.close()

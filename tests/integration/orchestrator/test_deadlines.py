@@ -243,7 +243,7 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
 
 
 def test_a_stream_of_events_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for _ in range(4_000):
             unit[StreamRepository].append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
     followers = rig.app.state.services[EventFeed]
@@ -263,7 +263,7 @@ def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: 
         lines = answer.iter_lines()
         while time.monotonic() - started_s < 2 * REQUEST_DEADLINE_S:
             assert next(lines) in ("id: 0", "", ": still here")
-        with rig.records.write() as unit:
+        with rig.database.write() as unit:
             unit[StreamRepository].append(Announcement("round.training"), 0)
         data = next(line for line in lines if line.startswith("data: "))
     assert json.loads(data.removeprefix("data: "))["kind"] == "round.training"

@@ -46,7 +46,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def announce(rig: Rig, *events: Announcement) -> None:
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for event in events:
             unit[StreamRepository].append(event, 0)
 

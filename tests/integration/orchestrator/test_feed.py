@@ -28,20 +28,20 @@ READER = Principal("reader", "coordinator", 1 << 40, token=1)
 class Setting:
     """A database and a feed over it."""
 
-    records: DatabaseRecords
+    database: DatabaseRecords
     feed: EventFeed
 
     def happen(self, count: int = 1) -> None:
         for _ in range(count):
-            with self.records.write() as unit:
+            with self.database.write() as unit:
                 unit[StreamRepository].append(Announcement("round.final"), 0)
 
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    records = open_quick_records(databases.new(tmp_path))
-    yield Setting(records, EventFeed(records, lambda principals: principals))
-    records.close()
+    database = open_quick_records(databases.new(tmp_path))
+    yield Setting(database, EventFeed(database, lambda principals: principals))
+    database.close()
 
 
 async def read(feed: EventFeed, after: int, count: int) -> list[int]:

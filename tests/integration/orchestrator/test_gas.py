@@ -35,7 +35,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def header(rig: Rig, node: Network, contract: str) -> dict[str, Any]:
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         state = unit[ProjectionRepository].node(node.address)
     assert state is not None
     nonce = state.tasks_nonce if contract == "tasks" else state.registry_nonce
@@ -68,7 +68,7 @@ def approve(rig: Rig, policy: bytes = b"policy") -> tuple[int, Any]:
 
 
 def gas_used(rig: Rig) -> int:
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         return sum(unit[OutboxRepository].gas_by_kind().values())
 
 
@@ -136,7 +136,7 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
     commits = "/v1/tasks/1/rounds/1/commits"
     for attempt in range(PAID):
         intent = rig.post(commits, body)["intent"]
-        with rig.records.write() as unit:
+        with rig.database.write() as unit:
             queued = unit[OutboxRepository].by_id(intent)
             assert queued is not None
             assert isinstance(queued.call, RelayCommit)
@@ -162,7 +162,7 @@ def test_messages_of_rounds_go_first_and_together(rig: Rig) -> None:
     for node in (first, *others):
         rig.post(commits, node.commit(DOMAIN, state))
     rig.worker.run_once()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         slots = unit[OutboxRepository].open_slots()
     kinds = [[type(intent.call) for intent in slot.intents] for slot in slots]
     assert kinds[0] == [RelayCommit] * len(state["voters"])

@@ -27,7 +27,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
 
 
 def client_of(rig: Rig, options: AppOptions, like: TestClient | None = None) -> TestClient:
-    app = create_app(rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=options)
+    app = create_app(rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=options)
     client = TestClient(app, base_url=options.public_url, follow_redirects=False)
     if like is not None:
         client.headers["Authorization"] = like.headers["Authorization"]

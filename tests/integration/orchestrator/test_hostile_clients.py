@@ -62,9 +62,9 @@ def answers(server: Server) -> bool:
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     folder = tmp_path_factory.mktemp("hub")
     database_url = new_database(folder)
-    records = open_records(database_url)
-    token = TokenService(records, SystemClock()).issue("coordinator", "coordinator")
-    records.close()
+    database = open_records(database_url)
+    token = TokenService(database, SystemClock()).issue("coordinator", "coordinator")
+    database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
     port = free_ports(1)[0]
     environment = os.environ | {

@@ -82,7 +82,7 @@ def test_a_refusal_is_an_answer_too(rig: Rig) -> None:
 
 def test_keys_belong_to_the_caller_and_the_operation(rig: Rig) -> None:
     admit(rig.admin, "k")
-    other_admin = TokenService(rig.records, rig.clock).issue("admin", "another admin")
+    other_admin = TokenService(rig.database, rig.clock).issue("admin", "another admin")
     by_other = rig.anonymous.post(
         "/v1/nodes",
         json=node(1),

@@ -71,18 +71,18 @@ class Steps:
 class MortalRecords:
     """Records whose process may die before and after a commit."""
 
-    records: Database
+    database: Database
     steps: Steps
 
     def read(self) -> Any:
-        return self.records.read()
+        return self.database.read()
 
     def version(self) -> int | None:
-        return self.records.version()
+        return self.database.version()
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             yield unit
             self.steps.step()
         self.steps.step()
@@ -95,14 +95,14 @@ class Hub:
         self.folder = folder / "artifacts"
         self.database_url = database_url
         self.clock = ClockDouble(unix_s=int(time.time()))
-        self.records = open_quick_records(database_url)
+        self.database = open_quick_records(database_url)
         self.store = FolderArtifactStore(self.folder, 1 << 20)
 
-    def upload(self, records: Database, is_in_pieces: bool) -> None:
+    def upload(self, database: Database, is_in_pieces: bool) -> None:
         """What the API does with an upload."""
-        grants = Grants(records, self.store, TokenService(records, self.clock))
+        grants = Grants(database, self.store, TokenService(database, self.clock))
         service = ArtifactService(
-            AuditedRecords(records, self.clock), self.store, grants, self.clock, 1 << 40
+            AuditedRecords(database, self.clock), self.store, grants, self.clock, 1 << 40
         )
         with attempting(
             Attempt(
@@ -144,7 +144,7 @@ class Hub:
 
     def rows(self) -> int:
         """How many rows of the log tell of the artifact."""
-        with self.records.read() as unit:
+        with self.database.read() as unit:
             return sum(
                 row.body_digest == logged_digest(DIGEST) for row in unit[AuditRepository].rows(1, 1000)
             )
@@ -159,10 +159,10 @@ class Hub:
     def sweep(self, later_s: int) -> None:
         """What the worker's retention does at a later time."""
         now_unix_s = self.clock.unix_s + later_s
-        with self.records.write() as unit:
+        with self.database.write() as unit:
             block = Block(1, DIGEST, DIGEST, now_unix_s)
             unit[ProjectionRepository].set_last_block(block, 0)
-        RetentionService(self.records, self.store, ClockDouble(now_unix_s), KEPT_S).sweep()
+        RetentionService(self.database, self.store, ClockDouble(now_unix_s), KEPT_S).sweep()
 
     def files(self) -> list[Path]:
         """Everything that is in the store's folder."""
@@ -181,7 +181,7 @@ def make_hub(tmp_path: Path, databases: Databases) -> Iterator[Callable[[], Hub]
 
     yield make
     for hub in made:
-        hub.records.close()
+        hub.database.close()
 
 
 @pytest.mark.parametrize("is_in_pieces", [False, True])
@@ -201,9 +201,9 @@ def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
         assert (hub.stored(), hub.rows()) in ((None, 0), (DATA, 0), (DATA, 1)), step
         assert hub.store.usage().artifacts == (hub.stored() is not None)
         # Whoever was told nothing asks again, and what is there is there once.
-        hub.upload(hub.records, is_in_pieces)
+        hub.upload(hub.database, is_in_pieces)
         assert (hub.stored(), hub.rows()) == (DATA, 1), step
-        hub.upload(hub.records, is_in_pieces)
+        hub.upload(hub.database, is_in_pieces)
         assert hub.rows() == 1, "the same again changes nothing"
         # What the dead process left stays while its upload could still go on, and goes then.
         left = len(hub.files())

@@ -103,7 +103,7 @@ def test_two_workers_in_turns_put_every_intent_on_chain_once(
         workers[turn % 2].run_once()
         rig.chain.mine()
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         statuses = {intent.status for intent in unit[OutboxRepository].settled_from_block(0)}
     assert statuses == {IntentStatus.FINAL}
 
@@ -115,7 +115,7 @@ def test_a_worker_that_is_started_again_need_not_wait_for_itself(rig: Rig) -> No
     assert again.lease is not None
     assert first.lease is not None
     assert again.lease.hold()
-    with pytest.raises(LeaseLost), rig.records.read() as unit:
+    with pytest.raises(LeaseLost), rig.database.read() as unit:
         first.lease.require(unit)
     assert not first.lease.hold(), "the one that was there before waits like any other"
     for worker in (first, again):
@@ -132,7 +132,7 @@ def test_a_worker_that_stops_lets_the_next_begin_at_once(rig: Rig, workers: tupl
     first.lease.release()
     assert second.lease.hold()
     first.lease.release()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         second.lease.require(unit)
 
 

@@ -93,7 +93,7 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
 def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         found = [unit[OutboxRepository].by_id(number) for number in range(1, 40)]
     intents = [each for each in found if each is not None]
     assert any(isinstance(each.call, RequestRound) for each in intents)
@@ -104,7 +104,7 @@ def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
 
 def test_who_asks_again_is_who_it_is_for(rig: Rig) -> None:
     rig.execute_admission(0)
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         intent = unit[OutboxRepository].queued()[0]
         unit[OutboxRepository].add("other", intent.call, None, 0, "first")
         other = unit[OutboxRepository].by_key("other")
@@ -153,9 +153,9 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
         "COLLEGIUM_RELAYER_KEY_FILE": str(tmp_path / "relayer"),
         "COLLEGIUM_PORT": str(port),
     }
-    records = open_records(environment["COLLEGIUM_DATABASE_URL"])
-    token = TokenService(records, ClockDouble()).issue("admin", "planted")
-    records.close()
+    database = open_records(environment["COLLEGIUM_DATABASE_URL"])
+    token = TokenService(database, ClockDouble()).issue("admin", "planted")
+    database.close()
     server = Process(tmp_path, "serve", environment)
     worker = Process(tmp_path, "worker", environment)
     try:

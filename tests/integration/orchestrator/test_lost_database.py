@@ -36,10 +36,10 @@ def database_url(postgresql_pool: DatabasePool) -> Iterator[str]:
 
 
 @pytest.fixture
-def records(database_url: str) -> Iterator[DatabaseRecords]:
-    records = open_records(database_url)
-    yield records
-    records.close()
+def database(database_url: str) -> Iterator[DatabaseRecords]:
+    database = open_records(database_url)
+    yield database
+    database.close()
 
 
 @pytest.fixture
@@ -54,27 +54,27 @@ def end_connections(server: PostgresqlServer, database_url: str) -> None:
     server.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
 
 
-def lines(records: DatabaseRecords) -> int:
-    with records.read() as unit:
+def lines(database: DatabaseRecords) -> int:
+    with database.read() as unit:
         return len(unit[StreamRepository].after(0, 100))
 
 
 def test_a_connection_that_ended_between_two_units_is_not_noticed(
-    records: DatabaseRecords, database_url: str, postgresql: PostgresqlServer
+    database: DatabaseRecords, database_url: str, postgresql: PostgresqlServer
 ) -> None:
-    assert lines(records) == 0
+    assert lines(database) == 0
     end_connections(postgresql, database_url)
-    with records.write() as unit:
+    with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
-    assert lines(records) == 1
+    assert lines(database) == 1
 
 
 @pytest.mark.parametrize("writes_after", [True, False])
 def test_a_connection_that_ends_within_a_unit_undoes_it(
-    records: DatabaseRecords, database_url: str, postgresql: PostgresqlServer, writes_after: bool
+    database: DatabaseRecords, database_url: str, postgresql: PostgresqlServer, writes_after: bool
 ) -> None:
     def interrupted() -> None:
-        with records.write() as unit:
+        with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
             end_connections(postgresql, database_url)
             if writes_after:
@@ -82,10 +82,10 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
 
     with pytest.raises(RecordsUnavailable):
         interrupted()
-    assert lines(records) == 0
-    with records.write() as unit:
+    assert lines(database) == 0
+    with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
-    assert lines(records) == 1
+    assert lines(database) == 1
 
 
 def test_nobody_waits_for_the_write_lock_without_an_end(
@@ -105,10 +105,10 @@ def test_nobody_waits_for_the_write_lock_without_an_end(
 
 
 def test_who_waits_to_write_takes_no_connection_from_who_reads(
-    records: DatabaseRecords, database_url: str
+    database: DatabaseRecords, database_url: str
 ) -> None:
     def write() -> None:
-        with records.write() as unit:
+        with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
 
     holder = open_records(database_url)
@@ -118,42 +118,42 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
         for writer in writers:
             writer.start()
         began_s = time.monotonic()
-        assert lines(records) == 0
+        assert lines(database) == 0
         assert time.monotonic() - began_s < LONGEST_WAIT_S / 2, "it did not wait until the writers gave up"
     for writer in writers:
         writer.join()
-    assert lines(records) == len(writers)
+    assert lines(database) == len(writers)
     holder.close()
 
 
 def test_who_finds_no_connection_is_told_so(
-    records: DatabaseRecords, monkeypatch: pytest.MonkeyPatch
+    database: DatabaseRecords, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(records._reading.pool, "_timeout", 0.01)
+    monkeypatch.setattr(database._reading.pool, "_timeout", 0.01)
     with ExitStack() as readers:
         for _ in range(MAX_CONNECTIONS):
-            readers.enter_context(records.read())[StreamRepository].last_id()
+            readers.enter_context(database.read())[StreamRepository].last_id()
         with pytest.raises(RecordsUnavailable):
-            lines(records)
-    assert lines(records) == 0
+            lines(database)
+    assert lines(database) == 0
 
 
 def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
-    records = open_records(f"postgresql://nobody@/nothing?host={tmp_path}")
-    with pytest.raises(RecordsUnavailable), records.read() as unit:
+    database = open_records(f"postgresql://nobody@/nothing?host={tmp_path}")
+    with pytest.raises(RecordsUnavailable), database.read() as unit:
         unit[StreamRepository].last_id()
-    records.close()
+    database.close()
 
 
 def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> None:
-    records = open_records(databases.new(tmp_path))
-    with records.read() as before:
+    database = open_records(databases.new(tmp_path))
+    with database.read() as before:
         assert before[StreamRepository].last_id() == 0
-        with records.write() as unit:
+        with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
         assert before[StreamRepository].last_id() == 0
-    assert lines(records) == 1
-    records.close()
+    assert lines(database) == 1
+    database.close()
 
 
 def test_worker_and_api_outlive_a_killed_server(
@@ -181,17 +181,17 @@ def test_worker_and_api_outlive_a_killed_server(
 
 
 def test_readers_and_writers_do_not_wait_for_each_other(tmp_path: Path, databases: Databases) -> None:
-    records = open_records(databases.new(tmp_path))
+    database = open_records(databases.new(tmp_path))
     seen = threading.Event()
 
     def look() -> None:
-        lines(records)
+        lines(database)
         seen.set()
 
-    with records.write() as unit:
+    with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
         reader = threading.Thread(target=look)
         reader.start()
         assert seen.wait(10)
         reader.join()
-    records.close()
+    database.close()

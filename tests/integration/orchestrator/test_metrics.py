@@ -122,14 +122,14 @@ def test_the_outbox_has_depth_and_age(rig: Rig) -> None:
 def test_what_is_wrong_with_the_chains_nodes_is_a_figure(rig: Rig) -> None:
     assert value(scrape(rig), "collegium_chain_disputed") == 0
     lagging = Verdict("second RPC endpoint", 90, 1, "the second RPC endpoint is 10 blocks behind another")
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.add_all([Verdict("first RPC endpoint", 100, 1, None), replace(lagging, position=1)])
     found = scrape(rig)
     for name, head, sound in (("first RPC endpoint", 100, 1), ("second RPC endpoint", 90, 0)):
         assert value(found, "collegium_rpc_endpoint_head_block", endpoint=name) == head
         assert value(found, "collegium_rpc_endpoint_sound", endpoint=name) == sound
     assert value(found, "collegium_chain_disputed") == 0
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.execute(delete(Verdict))
         unit.add(replace(lagging, is_disputed=True))
     assert value(scrape(rig), "collegium_chain_disputed") == 1
@@ -251,7 +251,7 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
     worker = rig.new_worker()
     worker.run_once()
     worker.metrics.turn_done()
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.merge(Verdict("first RPC endpoint", 100, 1, None))
     server = worker.metrics.serve("127.0.0.1", 0)
     try:
@@ -290,7 +290,7 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
     """A metric that no rule and no panel asks for is one too many, or a panel too few."""
     rig.start_task()
     rig.play_round()
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.merge(Verdict("first RPC endpoint", 100, 1, None))
     worker = samples(generate_latest(rig.new_worker().metrics.registry).decode())
     told = {

@@ -56,7 +56,7 @@ AUDITED = {
 def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
     folder = tmp_path_factory.mktemp("paging")
     rig = Rig(folder, module_databases.new(folder))
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for number in range(1, COUNT + 1):
             add_one_of_each(unit, number)
         add_full_round(unit)
@@ -189,11 +189,11 @@ def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.M
 
 def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for number in (2, 4, 6):
             unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     first = rig.get("/v1/nodes?limit=2")
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         for number in (1, 3, 5):
             unit[ProjectionRepository].save(NodeState(f"0x{number:040x}", f"0x{number:040x}", 1))
     second = rig.get(f"/v1/nodes?limit=2&cursor={first['next_cursor']}")

@@ -28,7 +28,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def test_a_person_comes_by_a_link_and_goes_with_their_sessions(rig: Rig) -> None:
-    sessions = SessionService(rig.records, rig.clock)
+    sessions = SessionService(rig.database, rig.clock)
     ada = rig.post("/v1/people", {"name": "Ada", "role": "auditor"})["person"]
     used, unused = (rig.post(f"/v1/people/{ada}/links", {})["url"].partition("=")[2] for _ in range(2))
     holder = sessions.holder_of(cookie := sessions.redeem_ticket(used))
@@ -48,10 +48,10 @@ def test_a_link_ends_with_the_token_that_made_it(rig: Rig) -> None:
 
 
 def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
-    sessions = SessionService(rig.records, rig.clock)
+    sessions = SessionService(rig.database, rig.clock)
     rig.post("/v1/people", {"name": "Ada", "role": "auditor"})
     cookie = sessions.redeem_ticket(rig.post("/v1/people/1/links", {})["url"].partition("=")[2])
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.add(PasskeyRecord(1, "lost", b"id", b"key", 0, 0))
     assert rig.auditor.delete("/v1/people/1/passkeys/1").status_code == 404
     assert sessions.holder_of(cookie) is not None
@@ -137,8 +137,8 @@ def test_the_self_check_holds_the_rows_against_the_roots(rig: Rig, last: int, fa
     for name in "ab":
         rig.post("/v1/people", {"name": name, "role": "auditor"})
     rig.post("/v1/audit/checks", {})
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.add(AuditEpoch(1, last, "0x" + "ab" * 32, 0))
-    AuditSelfCheck(rig.records, rig.clock).run_once()
+    AuditSelfCheck(rig.database, rig.clock).run_once()
     state = rig.get("/v1/audit/state")
     assert (state["fault"], state["fault_row"]) == fault

@@ -64,11 +64,11 @@ def test_a_server_process_that_stopped_is_left_at_the_deadline(engine: Engine) -
 
 
 def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
-    records = DatabaseRecords(engine)
+    database = DatabaseRecords(engine)
     stopped = server_process(engine)
 
     def stopped_halfway() -> None:
-        with records.write() as unit:
+        with database.write() as unit:
             unit[AuditRepository].last()
             os.kill(stopped, signal.SIGSTOP)
             unit[AuditRepository].last()
@@ -79,9 +79,9 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
         assert "did not answer within 1 s" in str(refused.value.__cause__)
     finally:
         os.kill(stopped, signal.SIGCONT)
-    with records.write() as unit:
+    with database.write() as unit:
         unit[AuditRepository].last()
-    records.close()
+    database.close()
 
 
 @pytest.fixture
@@ -109,13 +109,13 @@ def test_several_processes_write_through_a_pooler(pooled_url: str) -> None:
     entry = attempt_here("test").entry("done", 0)
 
     def write(_: int) -> None:
-        with closing(open_records(pooled_url)) as records:
+        with closing(open_records(pooled_url)) as database:
             for _ in range(20):
-                with records.write() as unit:
+                with database.write() as unit:
                     unit[AuditRepository].append(entry)
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(write, range(4)))
-    with closing(open_records(pooled_url)) as records, records.read() as unit:
+    with closing(open_records(pooled_url)) as database, database.read() as unit:
         rows = list(unit[AuditRepository].rows(0, 1_000))
     assert (len(rows), list(check_log(rows, ()))) == (80, [])

@@ -119,7 +119,7 @@ def test_an_upload_in_pieces(rig: Rig) -> None:
 def test_an_upload_goes_on_in_another_process(rig: Rig, tmp_path: Path) -> None:
     send(rig, 0, 1_000)
     rig.app.state.services = create_app(
-        rig.records, FolderArtifactStore(tmp_path / "artifacts", ARTIFACT_LIMIT_BYTES), DEPLOYMENT, rig.clock
+        rig.database, FolderArtifactStore(tmp_path / "artifacts", ARTIFACT_LIMIT_BYTES), DEPLOYMENT, rig.clock
     ).state.services
     assert send(rig, 1_000, SIZE).status_code == 201
 
@@ -166,7 +166,7 @@ def test_what_is_too_large_is_refused_at_its_first_piece(rig: Rig) -> None:
 def test_a_full_store_says_so_and_keeps_nothing_of_it(rig: Rig, tmp_path: Path) -> None:
     folder = tmp_path / "small"
     store = FolderArtifactStore(folder, ARTIFACT_LIMIT_BYTES, quota_bytes=SIZE - 1)
-    rig.app.state.services = create_app(rig.records, store, DEPLOYMENT, rig.clock).state.services
+    rig.app.state.services = create_app(rig.database, store, DEPLOYMENT, rig.clock).state.services
     response = rig.coordinator.put(PATH, content=DATA)
     assert code(response) == (507, "storage_full")
     assert str(SIZE - 1) in response.json()["detail"]

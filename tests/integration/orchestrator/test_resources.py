@@ -137,7 +137,7 @@ def test_a_report_that_is_none_is_shown_as_none(
 ) -> None:
     monkeypatch.setattr(rig.artifacts, "_space", replace(rig.artifacts._space, limit_bytes=1 << 20))
     digest = rig.put(data)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         state = unit[ProjectionRepository].round(1, 2)
         assert state is not None
     changed = replace(state, proposals=tuple(replace(each, report_digest=digest) for each in state.proposals))

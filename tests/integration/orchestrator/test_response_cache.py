@@ -36,7 +36,7 @@ class Reads:
 
     def __init__(self, rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
         self.count = 0
-        honest = rig.records.read
+        honest = rig.database.read
 
         @contextmanager
         def counted() -> Iterator[UnitOfWork]:
@@ -44,7 +44,7 @@ class Reads:
             with honest() as unit:
                 yield unit
 
-        monkeypatch.setattr(rig.records, "read", counted)
+        monkeypatch.setattr(rig.database, "read", counted)
 
 
 def test_the_same_question_is_not_read_twice(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,7 +73,7 @@ def test_what_another_process_writes_is_seen_at_once(rig: Rig) -> None:
 
 
 def test_a_token_that_is_revoked_opens_nothing_more(rig: Rig) -> None:
-    tokens = TokenService(rig.records, rig.clock)
+    tokens = TokenService(rig.database, rig.clock)
     token = tokens.issue("auditor", "short", None)
     headers = {"Authorization": f"Bearer {token}"}
     for _ in range(2):
@@ -86,7 +86,7 @@ def test_a_token_that_is_revoked_opens_nothing_more(rig: Rig) -> None:
 
 
 def test_a_token_that_has_expired_opens_nothing_more(rig: Rig) -> None:
-    token = TokenService(rig.records, rig.clock).issue("auditor", "short", rig.clock.unix_s + 10)
+    token = TokenService(rig.database, rig.clock).issue("auditor", "short", rig.clock.unix_s + 10)
     headers = {"Authorization": f"Bearer {token}"}
     for _ in range(2):
         assert rig.anonymous.get("/v1/nodes", headers=headers).status_code == 200
@@ -173,7 +173,7 @@ def test_a_stream_is_not_held_in_memory(rig: Rig) -> None:
 
     sent: list[int] = []
     middleware = response_cache.ResponseCache(
-        streaming, rig.records, rig.clock, rig.app.state.services[Throttle]
+        streaming, rig.database, rig.clock, rig.app.state.services[Throttle]
     )
     headers = [(b"authorization", b"Bearer x")]
     scope = {
@@ -192,7 +192,7 @@ def test_a_stream_is_not_held_in_memory(rig: Rig) -> None:
 
 
 def test_without_a_version_everything_is_read(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rig.records, "version", lambda: None)
+    monkeypatch.setattr(rig.database, "version", lambda: None)
     reads = Reads(rig, monkeypatch)
     counts = []
     for _ in range(2):
@@ -202,14 +202,14 @@ def test_without_a_version_everything_is_read(rig: Rig, monkeypatch: pytest.Monk
 
 
 def test_the_version_moves_with_every_commit(rig: Rig) -> None:
-    versions = [rig.records.version()]
+    versions = [rig.database.version()]
     for name in ("a", "b"):
-        with rig.records.write() as unit:
+        with rig.database.write() as unit:
             unit[NameRepository].set_name(NETWORKS[0].address, name)
-        versions.append(rig.records.version())
+        versions.append(rig.database.version())
     with sqlite3.connect(rig.database_url.removeprefix("sqlite:///")) as outside:
         outside.execute("DELETE FROM names")
-    versions.append(rig.records.version())
+    versions.append(rig.database.version())
     assert None not in versions
     assert len(set(versions)) == 4
-    assert rig.records.version() == versions[-1]
+    assert rig.database.version() == versions[-1]

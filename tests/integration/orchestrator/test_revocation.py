@@ -60,14 +60,14 @@ class Hub:
     def add_passkey(self, session: Principal) -> int:
         """Store a passkey as ``PasskeyService.add`` does; the browser tests cover the WebAuthn ceremony."""
         assert session.person is not None
-        with self.rig.records.write() as unit:
+        with self.rig.database.write() as unit:
             issuers = collect_issuers(unit, session, self.rig.clock.unix_s)
             credential = f"{session.session}/{unit.count(PasskeyRecord)}".encode()
             unit.add(passkey := PasskeyRecord(session.person, "key", credential, b"", 0, 0, issuers=issuers))
         return passkey.id
 
     def sign_in(self, passkey: int) -> Principal:
-        with self.rig.records.read() as unit:
+        with self.rig.database.read() as unit:
             person = unit.get_one(PersonRecord, unit.get_one(PasskeyRecord, passkey).person)
         holder = replace(person.holder("passkey", self.rig.clock.unix_s + SESSION_S), passkey=passkey)
         return self.load_session(self.services[SessionService].open(holder))
@@ -95,7 +95,7 @@ class Hub:
         return len(self.services[TokenService].filter_valid(principals))
 
     def count_rows(self) -> list[int]:
-        with self.rig.records.read() as unit:
+        with self.rig.database.read() as unit:
             return [unit.count(table) for table in (PasskeyRecord, Subscription, InviteRecord)]
 
     def revoke(self, holder: Principal) -> None:
@@ -138,7 +138,7 @@ def test_expiry_rotation_and_signing_out_revoke_nothing_and_do_not_break_the_cha
     lasting = hub.create_token(hub.load_session(cookie))
     hub.services[SessionService].close(cookie)
     hub.rig.clock.unix_s += 60
-    forget_what_is_old(hub.rig.records, hub.rig.clock)
+    forget_what_is_old(hub.rig.database, hub.rig.clock)
     assert hub.rig.admin.post(f"/v1/tokens/{root.token}/rotation").status_code == 201
     assert (hub.count_valid(root, short), hub.count_valid(lasting)) == (0, 1)
     hub.revoke(root)
@@ -150,7 +150,7 @@ def test_a_token_that_renews_itself_does_not_accumulate_issuers(hub: Hub) -> Non
     for _ in range(5):
         hub.rig.clock.unix_s += 40
         token = hub.create_token(token, ttl_s=60)
-    with hub.rig.records.read() as unit:
+    with hub.rig.database.read() as unit:
         assert len(unit.get_one(TokenRecord, token.token).issuers) <= 2
 
 

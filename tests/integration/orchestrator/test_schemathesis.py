@@ -142,7 +142,7 @@ API = described()
 def headers_of(role: Role) -> dict[str, str]:
     """Those of a new token: an operation may have ended the one before."""
     node = NETWORKS[0].address if role == "operator" else None
-    secret = TokenService(rig().records, rig().clock).issue(role, f"{role} of a test", node=node)
+    secret = TokenService(rig().database, rig().clock).issue(role, f"{role} of a test", node=node)
     return {"Authorization": f"Bearer {secret}"}
 
 

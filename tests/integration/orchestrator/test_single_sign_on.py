@@ -48,7 +48,7 @@ def issuer() -> Iterator[str]:
 @dataclass
 class Hub:
     browser: TestClient
-    records: Any
+    database: Any
 
     def begin(self) -> str:
         """Where the browser is sent."""
@@ -72,12 +72,12 @@ def hub(issuer: str, tmp_path: Path, databases: Databases) -> Iterator[Hub]:
 
 @contextmanager
 def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
-    records = open_quick_records(database_url)
+    database = open_quick_records(database_url)
     options = AppOptions(ORIGIN, identity_provider=provider_at(issuer), roles=ROLES)
     artifacts = FolderArtifactStore(folder / "artifacts", 1 << 16)
-    app = create_app(records, artifacts, DEPLOYMENT, SystemClock(), options=options)
-    yield Hub(TestClient(app, base_url=ORIGIN, follow_redirects=False), records)
-    records.close()
+    app = create_app(database, artifacts, DEPLOYMENT, SystemClock(), options=options)
+    yield Hub(TestClient(app, base_url=ORIGIN, follow_redirects=False), database)
+    database.close()
 
 
 def sign_in_at_provider(url: str, name: str) -> str:

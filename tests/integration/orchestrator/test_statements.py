@@ -39,7 +39,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 def counted(rig: Rig, model: str) -> dict[str, int]:
     counts = {}
     for page in PAGES:
-        with statements(rig.records) as sent:
+        with statements(rig.database) as sent:
             answer = rig.auditor.get(page.format(model=model), follow_redirects=False)
         assert answer.status_code == 200, answer.text
         counts[page] = len(sent)
@@ -48,7 +48,7 @@ def counted(rig: Rig, model: str) -> dict[str, int]:
 
 def repeat_first_round(rig: Rig) -> str:
     """More final rounds, each with a fault and built on the one before; the last one's model."""
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         (task,), (first,) = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].final_rounds(1)
         model = task.parent_digest
         for number in range(2, ROUNDS + 1):
@@ -83,7 +83,7 @@ def test_a_round_is_read_without_the_others(rig: Rig) -> None:
     rig.start_task(rounds=1)
     rig.play_round(1)
     repeat_first_round(rig)
-    with rig.records._reading.begin() as connection:
+    with rig.database._reading.begin() as connection:
         connection.execute(
             update(DOCUMENTS).filter_by(kind="round", key=key_of(1, 3)).values(body="unreadable")
         )

@@ -63,7 +63,7 @@ def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.Mo
     assert [answer.status_code for answer in answers] == [200] * FEW + [429]
     assert answers[-1].json()["code"] == "daily_limit"
     # Another token of the same node is no way around it.
-    again = TokenService(rig.records, rig.clock).issue("operator", "another", node=NODE)
+    again = TokenService(rig.database, rig.clock).issue("operator", "another", node=NODE)
     path, body = f"/v1/nodes/{NODE}/policy", {"document": {}}
     headers = {"Authorization": f"Bearer {again}"}
     assert rig.anonymous.put(path, json=body, headers=headers).status_code == 429
@@ -105,7 +105,7 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
     answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
     assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
     assert operator.post("/v1/tokens", json=body | {"name": tokens.BY_KEY}).status_code == 422
-    service = TokenService(rig.records, rig.clock)
+    service = TokenService(rig.database, rig.clock)
     issued = [service.issue_to_signer(NODE, NODE, 3600).secret for _ in range(FEW + 1)]
     assert [service.authenticate(secret) is not None for secret in issued] == [False] + [True] * FEW
 
@@ -152,7 +152,7 @@ def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.Monkey
 
 def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "MAX_SUBSCRIPTIONS", FEW)
-    service = webhooks.WebhookService(rig.records, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
+    service = webhooks.WebhookService(rig.database, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
     for _ in range(FEW):
         service.subscribe(ADMIN, "https://receiver.test", ())
     with pytest.raises(UnprocessableError, match="remove one first"):
@@ -161,14 +161,14 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
 
 def test_what_is_old_is_forgotten(rig: Rig) -> None:
     rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "ttl_s": 3600})
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
         last = unit[StreamRepository].last_id()
-    forget_what_is_old(rig.records, rig.clock)
-    with rig.records.read() as unit:
+    forget_what_is_old(rig.database, rig.clock)
+    with rig.database.read() as unit:
         assert len(unit[StreamRepository].after(0, 1000)) == last
     rig.clock.unix_s += EVENTS_KEPT_S + INVITES_KEPT_S
-    forget_what_is_old(rig.records, rig.clock)
-    with rig.records.read() as unit:
+    forget_what_is_old(rig.database, rig.clock)
+    with rig.database.read() as unit:
         assert [event.id for event in unit[StreamRepository].after(0, 1000)] == [last], "numbers go on"
         assert unit.count(TokenRecord) == 0

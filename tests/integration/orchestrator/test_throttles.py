@@ -53,7 +53,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 
 def client_of(rig: Rig, limits: Limits, like: TestClient | None = None) -> TestClient:
-    app = create_app(rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=AppOptions(limits=limits))
+    app = create_app(rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=AppOptions(limits=limits))
     client = TestClient(app, follow_redirects=False)
     if like is not None:
         client.headers["Authorization"] = like.headers["Authorization"]
@@ -76,7 +76,7 @@ def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> 
 def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
     """An operator makes as many tokens as it likes: they must not multiply what it may do."""
     node = NETWORKS[0].address
-    tokens = TokenService(rig.records, rig.clock)
+    tokens = TokenService(rig.database, rig.clock)
     client = client_of(rig, replace(NO_LIMITS, requests="3/minute"))
     answers = []
     for number in range(4):
@@ -88,7 +88,7 @@ def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
 
 def test_a_thief_that_asks_without_end_cannot_keep_its_token_from_being_ended(rig: Rig) -> None:
     node = NETWORKS[0].address
-    tokens = TokenService(rig.records, rig.clock)
+    tokens = TokenService(rig.database, rig.clock)
     client = client_of(rig, replace(NO_LIMITS, requests="2/minute"))
     thiefs, owners = (
         {"Authorization": f"Bearer {tokens.issue('operator', name, node=node)}"}

@@ -69,7 +69,7 @@ def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["revoked", "replaced"])
 def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> None:
     """Also for a request that had shown it a moment before."""
-    tokens = TokenService(rig.records, rig.clock)
+    tokens = TokenService(rig.database, rig.clock)
     secret = made(rig.admin, role="admin", ttl_s=600)["secret"]
     caller = tokens.authenticate(secret)
     assert caller is not None
@@ -206,7 +206,7 @@ def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:
     from orchestrator.common.clock import SystemClock
     from orchestrator.database import open_records
 
-    records = open_records(new_database(tmp_path))
-    issued = TokenService(records, SystemClock()).issue_to_signer(NODE, NODE, 60)
+    database = open_records(new_database(tmp_path))
+    issued = TokenService(database, SystemClock()).issue_to_signer(NODE, NODE, 60)
     assert issued.secret not in repr(issued)
-    records.close()
+    database.close()

@@ -108,7 +108,7 @@ def deliveries_of(rig: Rig) -> WebhookDeliveries:
 
 
 def happen(rig: Rig, kind: str, **facts: Any) -> int:
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[StreamRepository].append(Announcement(kind, 1, 2, None, facts), rig.clock.unix_s)
         return unit[StreamRepository].last_id()
 
@@ -252,12 +252,12 @@ def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Rec
             if threading.current_thread() is not here:
                 with suppress(threading.BrokenBarrierError):
                     met.append(two.wait(0.5))
-            return rig.records.read()
+            return rig.database.read()
 
         def write(self) -> AbstractContextManager[UnitOfWork]:
-            return rig.records.write()
+            return rig.database.write()
 
-    deliveries.records = cast(Database, Watched())
+    deliveries.database = cast(Database, Watched())
     for _ in range(2):
         subscribe(rig, receiver.url)
     happen(rig, "round.final")

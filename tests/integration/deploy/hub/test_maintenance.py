@@ -56,7 +56,7 @@ class Around:
         rig = self.rig
         chain: Any = self
         self.upkeep = upkeep = Maintenance(
-            self.settings, rig.records, rig.clock, rig.artifacts, chain, RELAYER
+            self.settings, rig.database, rig.clock, rig.artifacts, chain, RELAYER
         )
         rig.worker.reconciler = replace(rig.worker.reconciler, can_play=upkeep.may_request)
         upkeep.run_due_checks()
@@ -92,7 +92,7 @@ def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
     assert seen[0] == seen[1] != seen[2]
     for token in seen:
         assert (
-            getattr(TokenService(rig.records, rig.clock).authenticate(token), "role", None) == "coordinator"
+            getattr(TokenService(rig.database, rig.clock).authenticate(token), "role", None) == "coordinator"
         )
         assert token not in repr(all_rows(rig.database_url))
     assert file.stat().st_mode & 0o777 == 0o640
@@ -153,7 +153,7 @@ def test_what_ends_is_said_weeks_before(
     ]
 
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
-    token = TokenService(rig.records, rig.clock).issue("auditor", "lasts 90 days")
+    token = TokenService(rig.database, rig.clock).issue("auditor", "lasts 90 days")
     assert around.run_due_checks() == []
     rig.clock.unix_s += 61 * DAY_S
     certificate, tokens = around.run_due_checks()

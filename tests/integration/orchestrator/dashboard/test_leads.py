@@ -128,7 +128,7 @@ def test_an_empty_hub(story: Story, hub: Hub) -> None:
     hub.opens("/audit", "audit-empty")
     story.happen(events.NodeAdmitted(AARE, AARE, 1, story.time_unix_s))
     hub.opens("/", "no-task", "calm")
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(Notice("nodes", "no round is requested"))
     hub.opens("/", "no-task", "problems", says="The hub needs care")
 
@@ -349,7 +349,7 @@ def test_an_order(story: Story, hub: Hub) -> None:
     hub.opens(f"{page}/discard", "ask-discard")
     signed = file.signed(MEMBER_KEYS[0]).signed(MEMBER_KEYS[1])
     hub.sends(f"{page}/signatures", "action-sending", file=signed.to_json().decode())
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         intent = unit[OutboxRepository].by_key(INTENT_PREFIX + drafted.action)
         assert intent is not None
         unit[OutboxRepository].save(
@@ -390,7 +390,7 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
     entry = AuditEntry(
         time_unix_s=1, principal="p", role="host", operation="o", outcome="done", correlation_id="c"
     )
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         last = [unit[AuditRepository].append(entry) for _ in range(7)][-1]
     hub.opens("/audit/check", "ask-check")
     hub.services[self_check.AuditSelfCheck].run_once()
@@ -398,17 +398,17 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
     check_anew()
     hub.opens("/audit", "audit-whole", says="of 7 entries")
     # The end that was seen once must stay, also on the next day.
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.execute(delete(AuditRowRow).filter_by(number=7))
     story.time_unix_s += DAY_S
     for _ in range(3):
         hub.services[self_check.AuditSelfCheck].run_once()
     hub.opens("/audit", "audit-missing", says="entry 7 is missing")
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(AuditRowRow(**last.model_dump()))
     restored = entry.model_copy(update={"operation": RESTORE, "reason": Gap(8, 9).reason})
     row = AuditRow.after(last, restored).model_copy(update={"number": 10})
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(AuditRowRow(**row.model_dump() | {"hash": row.computed_hash()}))
     check_anew()
     hub.opens("/audit", "audit-gap", says="2 entries were lost")
@@ -416,7 +416,7 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
         (update(AuditRowRow).filter_by(number=5).values(principal="other"), "audit-changed", "entry 5,"),
         (delete(AuditRowRow).filter_by(number=2), "audit-missing", "entry 2 is missing"),
     ):
-        with story.records.write() as unit:
+        with story.database.write() as unit:
             unit.execute(change)
         check_anew()
         hub.opens("/audit", lead, says=says)
@@ -434,7 +434,7 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
     assert leads(ada.get(link)) == ["confirm-link"]
     assert confirm_link(ada, link).headers["location"] == "/account"
     assert leads(ada.get("/account")) == ["account-none"]
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(PasskeyRecord(1, "Laptop", b"id", b"key", 0, story.time_unix_s))
     assert leads(ada.get("/account")) == ["account-passkeys"]
     by_number = TestClient(app_over(story, public_url="https://192.0.2.1"), cookies=dict(ada.cookies))
@@ -468,7 +468,7 @@ def test_access_and_messages(story: Story, hub: Hub) -> None:
     hub.opens("/settings/messages/new", "new-message")
     hub.sends("/settings/messages/new", "secret-webhook", url="https://tickets.test/in", kinds="round.closed")
     hub.opens("/settings/messages", "messages")
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(Delivery(1, 1, 0, 0, attempts=3, error="it answered 503"))
     hub.opens("/settings/messages", "messages-failing", says="it answered 503")
     assert "it answered 503" in hub.browser().get("/").text

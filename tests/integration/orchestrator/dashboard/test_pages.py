@@ -86,7 +86,7 @@ def showcase(tmp_path_factory: pytest.TempPathFactory, postgresql_pool: Database
     name = server.create_database(postgresql_pool.template)
     story = Story(tmp_path_factory.mktemp("showcase"), server.url(name))
     yield told(story)
-    story.records.close()
+    story.database.close()
     server.drop_database(name)
 
 
@@ -97,7 +97,7 @@ def browser(story: Story) -> TestClient:
 
 def test_every_page_is_cheap_plain_and_without_inline_code(showcase: Showcase) -> None:
     for name, browser, path in showcase.pages():
-        with statements(showcase.story.records) as sent:
+        with statements(showcase.story.database) as sent:
             answer = browser.get(path)
         assert answer.status_code == 200, name
         assert len(sent) <= MAX_STATEMENTS, name
@@ -149,7 +149,7 @@ def test_each_route_is_an_operation_of_the_api_and_obeys_its_row(showcase: Showc
     narrowed = Principal("narrow", "admin", 1 << 40, operations=frozenset({"get_metrics"}))
     nobody = showcase.browser("admin")
     nobody.cookies.set(
-        "collegium_session", SessionService(showcase.story.records, showcase.story).open(narrowed)
+        "collegium_session", SessionService(showcase.story.database, showcase.story).open(narrowed)
     )
     browsers = {role: showcase.browser(role) for role in ("admin", "auditor", "operator")}  # type: ignore[arg-type]
     for route in routes:
@@ -166,12 +166,12 @@ def test_each_route_is_an_operation_of_the_api_and_obeys_its_row(showcase: Showc
 def test_who_signs_in_by_a_nodes_key_is_called_by_the_network(showcase: Showcase) -> None:
     story, browser = showcase.story, showcase.browser("admin")
     operator = Principal(f"operator of {BIRS}", "operator", 1 << 40, BIRS)
-    browser.cookies.set("collegium_session", SessionService(story.records, story).open(operator))
+    browser.cookies.set("collegium_session", SessionService(story.database, story).open(operator))
     assert f"The key of {NAMES[BIRS]}" in words(browser.get("/").text)
 
 
 def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
-    token = TokenService(showcase.story.records, showcase.story).issue("admin", "a program")
+    token = TokenService(showcase.story.database, showcase.story).issue("admin", "a program")
     found = showcase.browser("admin").get("/v1/overview", headers={"authorization": f"Bearer {token}"}).json()
     kinds = [each["kind"] for each in (*found["decisions"], *found["problems"])]
     assert kinds == ["fine", "action", "approvals", "enrolment", "withdrawal", "site", "certificate"]
@@ -202,7 +202,7 @@ def test_the_log_is_searched(showcase: Showcase, query: str, count: int) -> None
 def test_nothing_from_outside_becomes_markup(story: Story) -> None:
     hostile = "<i x='\">{ $n }"
     showcase = told(story)
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         for subject in (*NAMES, SPEC.digest):
             unit[NameRepository].set_name(subject, hostile)
         unit[SpecRepository].upsert(SPEC.digest, hostile)
@@ -247,12 +247,12 @@ def test_what_holds_a_round_up_is_said(story: Story, browser: TestClient) -> Non
     story.found()
     story.request(1)
     story.draw(1)
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "policy_refused", story.time_unix_s))
         unit.add(FlowerRunRecord(TASK, 1, story.time_unix_s, "out of memory", status="failed"))
     assert "own rules do not allow this work" in words(browser.get("/tasks/1/rounds/1").text)
     assert "has stopped The hub starts it again. out of memory" in words(browser.get("/").text)
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.add(FlowerRunRecord(TASK, 1, story.time_unix_s, status="running"))
     story.time_unix_s += 700
     said = words(browser.get("/").text)
@@ -444,7 +444,7 @@ def test_the_stream_tells_of_a_burst_once_and_ends_with_the_session(
 
     async def follow() -> list[str]:
         reader = Principal("reader", "auditor", 1 << 40, token=1)
-        feed = EventFeed(story.records, lambda principals: principals if is_allowed else ())
+        feed = EventFeed(story.database, lambda principals: principals if is_allowed else ())
         lines = live.changes(feed.follow(0, reader))
         assert "retry:" in await anext(lines)
         async with asyncio.timeout(30):

@@ -32,7 +32,7 @@ def browser(story: Story) -> TestClient:
 
 
 def _token(story: Story, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
-    return TokenService(story.records, story).issue(role, f"an-{role}", expires_unix_s)
+    return TokenService(story.database, story).issue(role, f"an-{role}", expires_unix_s)
 
 
 def _sign_in(browser: TestClient, token: str, origin: str | None = ORIGIN) -> httpx.Response:
@@ -154,13 +154,13 @@ def test_a_session_never_outlives_its_token(story: Story, browser: TestClient) -
 
 def test_forgetting_a_tokens_name_ends_its_sessions(story: Story, browser: TestClient) -> None:
     _sign_in(browser, _token(story))
-    with story.records.write() as unit:
+    with story.database.write() as unit:
         unit.execute(delete(TokenRecord).filter_by(name="an-auditor"))
     assert _first_page(browser).status_code == 303
 
 
 def test_replacing_a_token_ends_its_sessions(story: Story, browser: TestClient) -> None:
-    tokens = TokenService(story.records, story)
+    tokens = TokenService(story.database, story)
     token = _token(story)
     holder = tokens.authenticate(token)
     assert holder is not None
@@ -174,7 +174,7 @@ def test_replacing_a_token_ends_its_sessions(story: Story, browser: TestClient) 
 def test_a_cookie_is_not_an_api_token(story: Story, browser: TestClient) -> None:
     _sign_in(browser, _token(story, "admin"))
     secret = browser.cookies[COOKIE]
-    assert TokenService(story.records, story).authenticate(secret) is None
+    assert TokenService(story.database, story).authenticate(secret) is None
     assert browser.get("/v1/tasks", headers={"authorization": f"Bearer {secret}"}).status_code == 401
 
 
@@ -207,11 +207,11 @@ def test_opening_a_link_neither_consumes_it_nor_signs_in(
     story: Story, browser: TestClient, method: str
 ) -> None:
     url = _ticket_url(browser, _token(story))
-    version = story.records.version()
+    version = story.database.version()
     response = browser.request(method, url, headers={"origin": ORIGIN})
     assert response.status_code == 200
     assert "set-cookie" not in response.headers
-    assert story.records.version() == version
+    assert story.database.version() == version
     assert confirm_link(browser, url).status_code == 303
 
 
@@ -234,7 +234,7 @@ def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
 ) -> None:
     url = _ticket_url(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
     ticket = urlsplit(url).query.partition("=")[2]
-    assert TokenService(story.records, story).authenticate(ticket) is None
+    assert TokenService(story.database, story).authenticate(ticket) is None
     assert confirm_link(browser, url).status_code == 303
     story.time_unix_s += 60
     assert _first_page(browser).status_code == 303
@@ -262,7 +262,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
     assert browser.get(link["url"]).status_code == 401, "it works once"
-    with story.records.read() as unit:
+    with story.database.read() as unit:
         (made,) = unit[AuditRepository].rows(1, 1)
     assert (made.operation, made.role) == ("dashboard_link", "host")
 
@@ -281,13 +281,13 @@ def test_a_coordinator_gets_no_link(story: Story, browser: TestClient) -> None:
 
 
 def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> None:
-    sessions = SessionService(story.records, story)
-    holder = TokenService(story.records, story).authenticate(_token(story))
+    sessions = SessionService(story.database, story)
+    holder = TokenService(story.database, story).authenticate(_token(story))
     assert holder is not None
     first, ticket = sessions.open(holder), sessions.link(holder).url.partition("=")[2]
 
     def kept(kind: SessionKind, text: str) -> bool:
-        with story.records.read() as unit:
+        with story.database.read() as unit:
             hashes = unit.scalars(select(SessionRecord.secret_hash).filter_by(kind=kind)).all()
         return sha256(text.encode()).hexdigest() in hashes
 

@@ -13,15 +13,15 @@ from tests.support.postgresql_pool import DatabasePool
 def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: DatabasePool) -> None:
     url = postgresql_pool.server.url(name := postgresql_pool.take())
     fresh = all_rows(url)
-    records = open_records(url)
+    database = open_records(url)
     for _ in range(2):
-        with records.write() as unit:
+        with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
         # Whoever still holds a connection does not keep the database from the next test.
         postgresql_pool.give_back(name)
         assert postgresql_pool.take() == name
         assert all_rows(url) == fresh
-    records.close()
+    database.close()
     with (again := open_records(url)).write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
         assert unit[StreamRepository].last_id() == 1

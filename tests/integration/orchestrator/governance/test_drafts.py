@@ -138,7 +138,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     assert offered(rig) == []
     rig.turn()
     assert len(offered(rig)) == 1
-    with rig.records.read() as unit, statements(rig.records) as sent:
+    with rig.database.read() as unit, statements(rig.database) as sent:
         headings = unit[SpecRepository].headings([TEMPLATE.digest, *(spec.digest for spec in specs)])
     assert list(headings.values()) == [
         TaskSummary(),
@@ -172,7 +172,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
     momentum = {MOMENTUM_PREFIX + name: tensor for name, tensor in tensors(3.0).items()}
     model = rig.put(source.parent_manifest.encode(tensors(7.0) | momentum))
     rig.put(source.canonical_bytes())
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         chain = unit[ProjectionRepository]
         (task,), (first,) = chain.tasks(), chain.final_rounds(1)
         terms = task.terms.model_copy(update={"spec_digest": source.digest})
@@ -183,14 +183,14 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         sha256_digest(adapter(7.0)),
         "momentum",
     )
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         # Although its first adapter has other bytes, the new task follows from what that model follows from.
         continued = terms.model_copy(
             update={"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
         )
         unit[ProjectionRepository].save(replace(task, task=3, terms=continued))
         unit.add(Withdrawal(first.proposals[0].node, 2, 1, 1, 0))
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (found,) = list_related_withdrawals(unit, task=3)
     assert [(each.task, each.round) for each in found.models] == [(2, 1), (3, 0)]
     assert (

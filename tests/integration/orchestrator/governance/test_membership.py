@@ -100,7 +100,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
     ]
     for where, body, status, code in cases:
         assert refusal(rig, where, body) == (status, code), (where, code)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert not unit[OutboxRepository].has_queued()
         assert not unit[OutboxRepository].open_slots()
 
@@ -235,7 +235,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.DONE, [True] * 3)
     (fault,) = collegium("rounds", "faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         told = unit[StreamRepository].newest(ADMIN, 80)
     assert [each.node for each in told if each.kind == "fault.recorded"] == [silent]
 

@@ -132,6 +132,6 @@ def test_what_was_declared_is_in_the_audit_log_and_in_the_stream(rig: Rig) -> No
         ("report_sites", NODE, "operator"),
         ("publish_policy", NODE, "operator"),
     ]
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
     assert kinds.count("sites.reported") == kinds.count("policy.published") == 1

@@ -72,7 +72,7 @@ def declare(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
 def changes(rig: Rig) -> tuple[int, int]:
     """Rows of the audit log, and events."""
     rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
     return len(rows), kinds.count("sites.reported")
 
@@ -127,7 +127,7 @@ def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None
     declare(rig, one, a=summary(1.5), b=summary(2.5), c=None)
     declare(rig, two, a=summary(1.5), b=summary(None))
     declare(rig, three, a=summary(None), b=summary(9.0, sha256_digest(b"another task")))
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         spent = load_privacy_spent(unit, 1)
     assert {each.node: (each.noise, each.epsilon, each.sites_reporting, each.sites) for each in spent} == {
         one: ("always", 2.5, 2, 3),

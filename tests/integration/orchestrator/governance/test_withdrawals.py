@@ -58,7 +58,7 @@ def final(task: int, number: int, parent: str, accepted: str) -> RoundState:
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     """Task 1 took NODE's updates in rounds 1 and 3. 2 goes on from its end, 3 from that, 4 from round 2."""
     rig = Rig(tmp_path, databases.new(tmp_path))
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         save = unit[ProjectionRepository].save
         for task, initial_adapter in enumerate((model(1, 0), model(1, 4), model(2, 1), model(1, 2)), start=1):
             save(
@@ -93,17 +93,17 @@ def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None
     harmless = declare(rig, 4).json()
     assert (harmless["models"], harmless["last_model_before"]) == ([], None)
 
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[ProjectionRepository].save(final(1, 5, model(1, 4), NODE))
     assert places(rig.get("/v1/withdrawals/3")) == [(1, 5)], "the task went on"
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert [each.id for each in list_related_withdrawals(unit, digest=model(2, 1))] == [1, 2]
         assert [each.id for each in list_related_withdrawals(unit, task=4)] == [2]
         assert list_related_withdrawals(unit, digest=model(1, 0)) == []
 
 
 def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) -> None:
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         aborted = replace(final(1, 5, model(1, 4), OTHER), phase=Phase.ABORTED, aggregate_digest=None)
         unit[ProjectionRepository].save(aborted, replace(aborted, round=6, proposals=aborted.proposals[1:]))
     found = declare(rig, 4).json()
@@ -140,7 +140,7 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
     assert record(remedy="continued").status_code == record(remedy="kept", reason=" ").status_code == 422
     assert record(remedy="kept", reason="not in use").json()["reason"] == "not in use"
     assert record(remedy="continued", next_task=4).is_success
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (found,) = list_related_withdrawals(unit, task=4)
     assert (found.remedy, found.next_task, found.reason) == ("continued", 4, None)
 

@@ -124,7 +124,7 @@ def test_the_record_of_processing_has_what_the_chain_says(rig: Rig) -> None:
     assert (record["ended_unix_s"], record["unnamed_artifact_days"]) == (None, 30)
     assert "legal_basis" in record["missing_fields"]
     options = AppOptions(public_url="https://hub.test", artifact_retention_days=0)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         other = build_processing_record(unit, rig.artifacts, options, 1)
     assert (set(other.measures) - set(record["measures"]), other.unnamed_artifact_days) == ({"tls"}, None)
 
@@ -148,17 +148,17 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
         (6, lambda unit: build_processing_record(unit, rig.artifacts, AppOptions(), 1)),
     ):
         files.clear()
-        with statements(rig.records) as sent, rig.records.read() as unit:
+        with statements(rig.database) as sent, rig.database.read() as unit:
             page(unit)
         assert len([each for each in sent if "SELECT" in each.text]) <= most
         assert len(files) <= 1 + len(proposers)
     # Newest is by the block that closed the round, not by the task's number.
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         task, first = unit[ProjectionRepository].task(1), unit[ProjectionRepository].round(1, 1)
         assert task is not None
         assert first is not None
         unit[ProjectionRepository].save(replace(task, task=2), replace(first, task=2, changed_block=0))
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert [(e.task, e.round) for e in list_newest_models(unit, None, (1, 2), 5).items] == [
             (1, 1),
             (2, 1),

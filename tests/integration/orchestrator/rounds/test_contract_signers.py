@@ -245,7 +245,7 @@ def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
     services = rig.app.state.services
     options = AppOptions(limits=NO_LIMITS)
     rig.app.state.services = create_app(
-        rig.records, rig.artifacts, DEPLOYMENT, rig.clock, options=options
+        rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=options
     ).state.services
     answer = rig.admin.post(APPROVALS, json=approval())
     assert (answer.status_code, answer.json()["code"]) == (422, "bad_signature")

@@ -49,7 +49,7 @@ class Crowd:
     def send(self, calls: Sequence[RelayCommit]) -> list[Future[Intent]]:
         """What becomes of each, all sent by people of their own."""
         waiting = self.service._sent._waiting
-        with ThreadPoolExecutor(len(calls)) as threads, self.rig.records.write() as unit:
+        with ThreadPoolExecutor(len(calls)) as threads, self.rig.database.write() as unit:
             unit[ProjectionRepository].last_block()
             futures = [threads.submit(self._send, 0, calls[0])]
             until(lambda: self.sizes == [1])
@@ -81,7 +81,7 @@ def commits(rig: Rig) -> list[RelayCommit]:
 
 def rows(rig: Rig) -> list[tuple[str, str]]:
     """Who committed, by the audit log: principals and correlation ids."""
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         found = page_of_log(unit, None, 1000, AuditFilter()).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
@@ -93,7 +93,7 @@ def test_each_has_its_own_intent_and_row(rig: Rig, crowd: Crowd) -> None:
     assert [intent.call for intent in intents] == calls
     assert len({intent.id for intent in intents}) == len(calls)
     assert {intent.status for intent in intents} == {IntentStatus.QUEUED}
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert unit[OutboxRepository].queued() == intents
         assert unit[OutboxRepository].has_queued()
     assert rows(rig) == [(f"person {place}", f"request-{place}") for place in range(len(calls))]

@@ -56,7 +56,7 @@ def test_a_round_waits_for_enough_approved_nodes(rig: Rig) -> None:
     for _ in range(5):
         rig.turn()
     assert rig.get("/v1/tasks/1")["rounds_requested"] == 0
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert "refused" not in {each.status for each in unit[OutboxRepository].backlog()}
 
 
@@ -91,7 +91,7 @@ def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(ri
     rig.round_in("training")
     for _ in range(20):
         rig.turn()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         tries = runs_of_round(unit, 1, 1)
     assert 2 <= len(tries) <= 6
     assert {run.status for run in tries} <= {"failed", "submitting"}
@@ -101,11 +101,11 @@ def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(ri
 
 def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> None:
     rig.start_task()
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))
     rig.round_in("training")
     rig.turn_until(lambda: rig.flower.submitted == [(1, 1)])
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert runs_of_round(unit, 1, 1)[0].status == "lost"
 
 
@@ -116,29 +116,29 @@ def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig
     # A SuperLink that was killed and keeps nothing on disk.
     del rig.flower.statuses["1"]
     rig.turn_until(lambda: len(rig.flower.submitted) == 2)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert runs_of_round(unit, 1, 1)[0].status == "lost"
 
 
 def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
     other = rig.new_worker().coordinators
     assert other is not None
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))
     rig.clock.unix_s += LOST_AFTER_S - 1
     other.follow()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert runs_of_round(unit, 1, 1)[0].status == "submitting"
     rig.clock.unix_s += 1
     other.follow()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert runs_of_round(unit, 1, 1)[0].status == "lost"
     other.close()
 
 
 def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused(rig: Rig) -> None:
     def attempts() -> int:
-        with rig.records.read() as unit:
+        with rig.database.read() as unit:
             intent = unit[OutboxRepository].by_key("request:1:1")
         return intent.attempts if intent else 0
 

@@ -27,7 +27,7 @@ ROUND = "/v1/tasks/1/rounds/1"
 
 def all_that_is_told(rig: Rig, node: str) -> str:
     """Every answer that an auditor can get of the round and the node, and every line of the stream."""
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         told = [
             repr(unit[StreamRepository].newest(ADMIN, 1_000)),
             repr(unit[OutboxRepository].settled_from_block(0)),

@@ -33,7 +33,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def projection(rig: Rig) -> object:
     """All rows of all tables that are projected."""
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         session = unit[ProjectionRepository]._session
         return {
             table.name: session.execute(select(table).order_by(*table.primary_key)).all()
@@ -45,7 +45,7 @@ def projection_from_scratch(rig: Rig, folder: Path) -> object:
     """The same, read by a hub that never saw the chain before."""
     folder.mkdir(exist_ok=True)
     fresh = Rig(folder)
-    Indexer(fresh.records, rig.chain, rig.clock, 1, RULES.confirmations).run_once()
+    Indexer(fresh.database, rig.chain, rig.clock, 1, RULES.confirmations).run_once()
     found = projection(fresh)
     fresh.close()
     return found
@@ -83,7 +83,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     rig.put(node.adapter(1))
     rig.post("/v1/tasks/1/rounds/1/proposals", node.proposal(DOMAIN, state))
     rig.turn()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (before,) = [each for each in unit[OutboxRepository].settled_from_block(1) if "proposal" in each.key]
     assert len(rig.get("/v1/tasks/1/rounds/1")["sealed"]) == 1
 
@@ -92,7 +92,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == []
     rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds/1")["sealed"])
 
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         after = unit[OutboxRepository].by_id(before.id)
         assert any(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(ADMIN, 50))
     assert after is not None
@@ -106,7 +106,7 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
     rig.propose_all()
     old = rig.round_in("committing")
     # Back to before the draw: the new draw has another context.
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (drawn,) = [
             intent
             for intent in unit[OutboxRepository].settled_from_block(1)
@@ -140,7 +140,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
 ) -> None:
     rig.start_task()
     rig.turn_until(lambda: len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (created,) = [
             each
             for each in unit[OutboxRepository].settled_from_block(1)
@@ -165,7 +165,7 @@ def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(ri
     node = NETWORKS[0]
     body = node.approval(DEPLOYMENT, 1, task_terms().digest, rig.clock.unix_s + 10_000)
     rig.post("/v1/tasks/1/approvals", body)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (created,) = [
             each
             for each in unit[OutboxRepository].settled_from_block(1)
@@ -217,7 +217,7 @@ def test_a_chain_that_moves_while_it_is_read_changes_nothing(rig: Rig) -> None:
 
 
 def reorganisations(rig: Rig) -> int:
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         return sum(each.kind == "chain.reorganised" for each in unit[StreamRepository].newest(ADMIN, 1000))
 
 
@@ -270,7 +270,7 @@ def test_two_indexers_do_not_apply_the_same_blocks_twice(rig: Rig) -> None:
     first, second = rig.worker.indexer, rig.new_worker().indexer
     rig.chain.mine()
     head = rig.chain.head()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         last = unit[ProjectionRepository].last_block()
     (batch,) = list(second._read(last, head))
     first.run_once()
@@ -315,7 +315,7 @@ def test_a_rewind_in_any_phase_leaves_the_tables_of_an_index_from_scratch(
         rig.worker.indexer.run_once()
         assert projection(rig) == projection_from_scratch(rig, tmp_path / f"{step} again"), step
     rig.play_round(2)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         (task,) = unit[ProjectionRepository].tasks()
     assert task.rounds_closed == 2
 
@@ -324,11 +324,11 @@ def test_a_rebuild_gives_the_same_tables(rig: Rig) -> None:
     rig.start_task()
     rig.play_round(1)
     before = projection(rig)
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         intents = unit[OutboxRepository].settled_from_block(0)
     rig.worker.indexer.rebuild()
     assert projection(rig) == before
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert unit[OutboxRepository].settled_from_block(0) == intents, "what is mined stays so"
 
 
@@ -342,7 +342,7 @@ def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
     fork = rig.chain.head().number - 1
     rig.chain.reorganise(1)
     reader = Mock(wraps=rig.chain)
-    with statements(rig.records) as sent:
+    with statements(rig.database) as sent:
         replace(rig.worker.indexer, reader=reader).run_once()
     assert min(call.args[0] for call in reader.mock_calls if call.args) == fork
     assert [call.args[0] for call in reader.events.mock_calls] == [fork + 1]
@@ -468,7 +468,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
         rig.execute_admission(index)
     for _ in range(RULES.confirmations + 1):
         rig.turn()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         assert all(
             intent.status is IntentStatus.FINAL for intent in unit[OutboxRepository].settled_from_block(0)
         )
@@ -505,6 +505,6 @@ def test_an_advance_that_came_back_and_ended_an_earlier_phase_is_asked_for_again
     rig.chain.reorganise(rig.chain.head().number - all_sealed)
     rig.round_in("opening")
     assert len(rig.round_in("committing")["proposals"]) == 3
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         known = unit[OutboxRepository].by_keys(["advance:1:1:requested", "advance:1:1:opening"])
     assert sorted(intent.attempts for intent in known.values()) == [1, 2]

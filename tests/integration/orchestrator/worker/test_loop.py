@@ -52,7 +52,7 @@ def eventually(look: Callable[[], object]) -> None:
 
 
 def indexed(rig: Rig) -> int | None:
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         last = unit[ProjectionRepository].last_block()
     return None if last is None else last.number
 
@@ -105,7 +105,7 @@ def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
     rig.chain.head = noticed  # type: ignore[method-assign]
     held = ExitStack()
     # The database is locked from the first statement on.
-    held.enter_context(rig.records.write())[ProjectionRepository].last_block()
+    held.enter_context(rig.database.write())[ProjectionRepository].last_block()
     with Running(worker):
         assert asked.wait(DEADLINE_S)
         assert indexed(rig) is None
@@ -178,7 +178,7 @@ def still(rig: Rig) -> Callable[..., int]:
 
     def pauses(*meanwhile: Callable[[], object], longest_s: float = DEADLINE_S) -> int:
         stop = Stillness(meanwhile)
-        WakeUp(rig.records).wait(stop, longest_s)
+        WakeUp(rig.database).wait(stop, longest_s)
         return stop.waits
 
     return pauses
@@ -191,10 +191,10 @@ def test_a_pause_ends_when_calls_are_queued_and_nobody_writes_any_more(
         """Nobody writes."""
 
     def name() -> None:
-        with rig.records.write() as unit:
+        with rig.database.write() as unit:
             unit[NameRepository].set_name(NETWORKS[0].address, str(time.monotonic()))
 
-    if rig.records.version() is None:
+    if rig.database.version() is None:
         # Where the records cannot tell, the pause is one wait of its whole length.
         assert still(longest_s=0.01) >= 1
         return

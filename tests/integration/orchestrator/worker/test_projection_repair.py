@@ -36,25 +36,25 @@ class Repairs:
         if not folder.exists():
             folder.mkdir()
             new_database(folder)
-        records = open_quick_records(f"sqlite:///{folder}/hub.sqlite3")
-        self._open.append(records)
+        database = open_quick_records(f"sqlite:///{folder}/hub.sqlite3")
+        self._open.append(database)
         rig = self.rig
         return ProjectionRepair(
-            rig.records, Replica(records, reader or rig.chain, rig.clock, 1, RULES.confirmations)
+            rig.database, Replica(database, reader or rig.chain, rig.clock, 1, RULES.confirmations)
         )
 
     def lease(self) -> WorkerLease:
         """The lease as the command takes it."""
-        return WorkerLease(self.rig.records, self.rig.clock, "rebuild", LEASE_S)
+        return WorkerLease(self.rig.database, self.rig.clock, "rebuild", LEASE_S)
 
     def rebuild(self, repair: ProjectionRepair | None = None) -> Block:
         """Build the projection again."""
-        return (repair or self.new(f"replica {len(self._open)}")).rebuild(self.rig.records, self.lease())
+        return (repair or self.new(f"replica {len(self._open)}")).rebuild(self.rig.database, self.lease())
 
     def close(self) -> None:
         """Let go of the replicas."""
-        for records in self._open:
-            records.close()
+        for database in self._open:
+            database.close()
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_a_rebuild_after_reorganisations_gives_the_same_bytes(rig: Rig, repairs:
     assert dump(rig) == incremental
     rig.worker.indexer.rebuild()
     assert dump(rig) == incremental
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[ProjectionRepository].clear()
     assert dump(rig) == b""
     repairs.rebuild()
@@ -232,7 +232,7 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
         patch.setattr("orchestrator.chain.projection.queries.insert_rows", lambda *_: dies(lease))
         patch.setattr(WorkerLease, "release", dies)
         with pytest.raises(Interrupted):
-            repairs.new().rebuild(rig.records, lease)
+            repairs.new().rebuild(rig.database, lease)
     assert dump(rig) == before
     rig.chain.mine()
     with pytest.raises(LeaseLost):
@@ -273,7 +273,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
         worker.run_once()
         rig.chain.mine()
     worker.run_once()
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         kinds = [each.kind for each in unit[StreamRepository].newest(ADMIN, 100)]
     assert kinds.count("task.created") == 1
     assert kinds.count("node.admitted") == len(NETWORKS)
@@ -290,7 +290,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
     rig.turn()
     execute(rig, edited("node", '"absences":0', '"absences":7'))
     before = dump(rig)
-    other = WorkerLease(rig.records, rig.clock, "worker", LEASE_S)
+    other = WorkerLease(rig.database, rig.clock, "worker", LEASE_S)
     follow = Replica.follow
 
     def too_slow(self: Replica, until: Block) -> None:
@@ -302,7 +302,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
     with pytest.raises(LeaseLost):
         repairs.rebuild()
     assert dump(rig) == before
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         other.require(unit)
 
 
@@ -328,9 +328,9 @@ def test_from_nothing_a_chain_that_takes_longer_than_the_lease_is_read_under_it(
     rig.chain.mine(1_300)
     rig.worker.run_once()
     before = dump(rig)
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[ProjectionRepository].clear()
-    other = WorkerLease(rig.records, rig.clock, "worker", LEASE_S)
+    other = WorkerLease(rig.database, rig.clock, "worker", LEASE_S)
     slow = _Slow(rig, other)
     repairs.rebuild(repairs.new(reader=slow))  # type: ignore[arg-type]
     assert slow.shut_out == [True] * 3

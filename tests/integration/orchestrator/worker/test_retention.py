@@ -31,7 +31,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def retention(rig: Rig) -> RetentionService:
-    return RetentionService(rig.records, rig.artifacts, rig.clock, KEPT_S)
+    return RetentionService(rig.database, rig.artifacts, rig.clock, KEPT_S)
 
 
 def age(rig: Rig, days: float) -> None:
@@ -83,7 +83,7 @@ def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: py
     assert not is_stored(rig, digest)
     rig.clock.unix_s = int(file.parent.stat().st_mtime)
     last = Block(9, "0x" + "01" * 32, "0x" + "02" * 32, rig.clock.unix_s)
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[ProjectionRepository].set_last_block(last, 0)
     assert retention(rig).sweep() == []
     assert is_stored(rig, digest)
@@ -140,7 +140,7 @@ def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
     rig.turn()
     rig.clock.unix_s += 2 * DAY_S
     assert retention(rig).sweep() == []
-    with rig.records.write() as unit:
+    with rig.database.write() as unit:
         unit[ProjectionRepository].clear()
     assert retention(rig).sweep() == []
     rig.clock.unix_s -= 2 * DAY_S

@@ -25,7 +25,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def proposals(rig: Rig) -> list[Intent]:
     """The round's proposals, in the order in which they were queued."""
-    with rig.records.read() as unit:
+    with rig.database.read() as unit:
         found = [unit[OutboxRepository].by_id(number) for number in range(1, 100)]
     return [each for each in found if each is not None and each.key.startswith("proposal")]
 

@@ -27,9 +27,9 @@ from tests.support.outbox_rig import (
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    records = open_quick_records(databases.new(tmp_path))
-    yield Setting(records)
-    records.close()
+    database = open_quick_records(databases.new(tmp_path))
+    yield Setting(database)
+    database.close()
 
 
 def get_stuck(setting: Setting, processor: OutboxProcessor) -> Intent:
@@ -138,8 +138,8 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
         burns_at += 1
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        records = open_quick_records(databases.new(folder))
-        setting = Setting(records)
+        database = open_quick_records(databases.new(folder))
+        setting = Setting(database)
         queue_two(setting)
         setting.processor().run_once()
         setting.chain.base_fee_wei = 1_000
@@ -154,7 +154,7 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
         assert effects(setting, TaskCreated) == 2, f"killed at step {burns_at}"
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         assert [intent.nonce for intent in setting.intents()] == [0, 1]
-        records.close()
+        database.close()
     assert burns_at > 10
 
 

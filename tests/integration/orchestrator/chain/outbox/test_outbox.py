@@ -32,9 +32,9 @@ pytestmark = pytest.mark.both_databases
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    records = open_quick_records(databases.new(tmp_path))
-    yield Setting(records)
-    records.close()
+    database = open_quick_records(databases.new(tmp_path))
+    yield Setting(database)
+    database.close()
 
 
 ANCHOR = AnchorEpoch(ZERO_DIGEST, 1, 2)
@@ -50,12 +50,12 @@ def pause(task: int) -> ExecuteAction:
 
 def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:
     folder.mkdir()
-    records = open_quick_records(databases.new(folder))
+    database = open_quick_records(databases.new(folder))
     fuse = Fuse()
-    setting = Setting(records)
+    setting = Setting(database)
     queue_two(setting)
     setting.finish(setting.processor(fuse))
-    records.close()
+    database.close()
     return fuse.steps
 
 
@@ -65,8 +65,8 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
     for burns_at in range(1, steps + 1):
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        records = open_quick_records(databases.new(folder))
-        setting = Setting(records)
+        database = open_quick_records(databases.new(folder))
+        setting = Setting(database)
         queue_two(setting)
         with pytest.raises(Killed):
             setting.finish(setting.processor(Fuse(burns_at)))
@@ -77,7 +77,7 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
             f"killed at step {burns_at}"
         )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
-        records.close()
+        database.close()
 
 
 def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
@@ -88,8 +88,8 @@ def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
         burns_at += 1
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        records = open_quick_records(databases.new(folder))
-        setting = Setting(records)
+        database = open_quick_records(databases.new(folder))
+        setting = Setting(database)
         queue_two(setting)
         setting.settle(setting.processor())
         setting.chain.reorganise(setting.chain.head().number)
@@ -103,7 +103,7 @@ def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
             f"killed at step {burns_at}"
         )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
-        records.close()
+        database.close()
     assert burns_at > 10
 
 
@@ -271,7 +271,7 @@ def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: S
     refused, mined = setting.intents()
     assert (refused.status, refused.error, refused.nonce) == (IntentStatus.REFUSED, "TaskUnknown", None)
     assert (mined.status, mined.nonce) == (IntentStatus.MINED, 0)
-    with setting.records.read() as unit:
+    with setting.database.read() as unit:
         (event,) = unit[StreamRepository].newest(ADMIN, 1)
     assert event.kind == "intent.refused"
     assert event.facts["reason"] == "TaskUnknown"
@@ -335,7 +335,7 @@ def test_a_nonce_taken_by_another_program_is_replaced(
 def test_two_workers_at_once_do_not_double_an_effect(setting: Setting) -> None:
     queue_two(setting)
     first, second = setting.processor(), setting.processor()
-    with setting.records.read() as unit:
+    with setting.database.read() as unit:
         seen = unit[OutboxRepository].queued()
     first.run_once()
     for intent in seen:
