@@ -21,12 +21,12 @@ def atomic_write_unsynced(path: Path, data: bytes) -> None:
     Where ``path`` is a link, the file that it names is replaced.
     """
     path = path.resolve()
-    beside = partial_path(path)
+    temporary = partial_path(path)
     try:
-        beside.write_bytes(data)
-        beside.replace(path)
+        temporary.write_bytes(data)
+        temporary.replace(path)
     finally:
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 def read_input(path: Path, what: str) -> bytes:
@@ -49,7 +49,7 @@ def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
         raise InvalidInputError(f"cannot read {what} {path}: {error.strerror}") from error
 
 
-def mmap_chunks(pieces: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
+def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
     """The pieces as one, read-only; they take no memory but pages that the kernel can give to others.
 
     They lie in ``folder`` or the temporary one, in a file without a name, which goes with its last view.
@@ -58,7 +58,7 @@ def mmap_chunks(pieces: Iterable[bytes | memoryview], folder: Path | None = None
         OSError: there is no room for it.
     """
     with tempfile.TemporaryFile(dir=folder) as file:
-        file.writelines(pieces)
+        file.writelines(chunks)
         file.flush()
         return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if file.tell() else b"")
 

@@ -73,7 +73,7 @@ class DataChecker:
         self._data, self._tokenizer = data, tokenizer
         self._reader = RecordReader(data)
         self._encoder = Encoder(tokenizer, data)
-        self._whole = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
+        self._unlimited_encoder = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
 
     def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> CheckResult:
         """Go through all records of the files; ``progress`` is told now and then how many are done.
@@ -81,7 +81,7 @@ class DataChecker:
         Raises:
             InvalidInputError: a file is damaged, so that its other records cannot be found.
         """
-        found = CheckResult()
+        result = CheckResult()
         done = 0
         for file, layout in files.items():
             named = f"{file.path.name} " if len(files) > 1 else ""
@@ -89,15 +89,15 @@ class DataChecker:
                 try:
                     if isinstance(row.fields, InvalidRecordError):
                         raise row.fields
-                    self._add(found, layout.parse_row(row.fields).to_json_line(self._data))
+                    self._add(result, layout.parse_row(row.fields).to_json_line(self._data))
                 except (InvalidRecordError, InvalidInputError) as reason:
-                    found.rejected.setdefault(str(reason), Rejections()).add(
+                    result.rejected.setdefault(str(reason), Rejections()).add(
                         f"{named}{file.unit} {row.number}"
                     )
                 done += 1
                 if done % _PROGRESS_RECORDS == 0:
                     progress(done)
-        return found
+        return result
 
     def count_tokens(self, line: bytes) -> tuple[int, int]:
         """How many tokens the record in a line has, its answer included, and how many the first question.
@@ -105,13 +105,13 @@ class DataChecker:
         Raises:
             InvalidRecordError, InvalidInputError: the trainer would refuse it.
         """
-        example = self._any_length(self._reader.record(line))
-        asked = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
-        return self._tokens_of(example), asked
+        example = self._encode_untruncated(self._reader.record(line))
+        prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
+        return self._count_tokens(example), prompt_length
 
     def preview_synthetic(self, line: bytes, has_options: bool) -> str:
         """A record that nobody wrote, in the shape of the one in ``line``, marked."""
-        return self._marked(synthetic_conversation(line, self._data, has_options))
+        return self._preview(synthetic_conversation(line, self._data, has_options))
 
     def preview_row(self, file: RowFile, layout: Layout, place: int) -> str:
         """The file's record at a place, marked.
@@ -125,45 +125,45 @@ class DataChecker:
         try:
             if isinstance(row.fields, InvalidRecordError):
                 raise row.fields
-            return self._marked(layout.parse_row(row.fields))
+            return self._preview(layout.parse_row(row.fields))
         except InvalidRecordError as reason:
             raise InvalidInputError(f"{file.unit} {place} is not usable: {reason}") from None
 
-    def _marked(self, conversation: Conversation) -> str:
+    def _preview(self, conversation: Conversation) -> str:
         """The record as the model gets it, with ⟦ and ⟧ around what it learns."""
         record = self._reader.record(conversation.to_json_line(self._data))
-        example = self._fitting(record) or self._any_length(record)
-        tokens, learnt = example.input_ids.tolist(), example.loss_mask.tolist()
+        example = self._encode(record) or self._encode_untruncated(record)
+        tokens, loss_mask = example.input_ids.tolist(), example.loss_mask.tolist()
         if self._encoder.label_token_ids:
-            answer = self._encoder.label_token_ids[record.stratum]
-            tokens, learnt = [*tokens, *answer], [*learnt, *(True for _ in answer)]
-        changes = [at for at in range(1, len(tokens)) if learnt[at] != learnt[at - 1]]
+            label_ids = self._encoder.label_token_ids[record.stratum]
+            tokens, loss_mask = [*tokens, *label_ids], [*loss_mask, *(True for _ in label_ids)]
+        changes = [at for at in range(1, len(tokens)) if loss_mask[at] != loss_mask[at - 1]]
         parts = []
         for start, end in pairwise([0, *changes, len(tokens)]):
             text = self._tokenizer.decode(tokens[start:end], clean_up_tokenization_spaces=False)
-            parts.append(f"⟦{text}⟧" if learnt[start] else text)
+            parts.append(f"⟦{text}⟧" if loss_mask[start] else text)
         return readable("".join(parts))
 
-    def _add(self, found: CheckResult, line: bytes) -> None:
+    def _add(self, result: CheckResult, line: bytes) -> None:
         record = self._reader.record(line)
-        tokens = self._tokens_of(self._any_length(record))
-        found.lengths.append(tokens)
+        tokens = self._count_tokens(self._encode_untruncated(record))
+        result.lengths.append(tokens)
         if tokens > self._data.max_tokens:
-            if self._fitting(record) is None:
+            if self._encode(record) is None:
                 raise InvalidRecordError(
                     "the record", f"longer than the task's {self._data.max_tokens} tokens"
                 )
-            found.truncated += 1
-        found.lines.append(line)
-        found.strata.append(record.stratum)
+            result.truncated += 1
+        result.lines.append(line)
+        result.strata.append(record.stratum)
 
-    def _tokens_of(self, example: Example) -> int:
+    def _count_tokens(self, example: Example) -> int:
         return len(example.input_ids) + max(map(len, self._encoder.label_token_ids), default=0)
 
-    def _any_length(self, record: Record) -> Example:
-        return self._whole.encode([record]).examples[0]
+    def _encode_untruncated(self, record: Record) -> Example:
+        return self._unlimited_encoder.encode([record]).examples[0]
 
-    def _fitting(self, record: Record) -> Example | None:
+    def _encode(self, record: Record) -> Example | None:
         """The record as it is learnt; None where it is left out."""
         try:
             return self._encoder.encode([record]).examples[0]
@@ -177,10 +177,10 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
     Raises:
         InvalidInputError: there are no two unlike records, or the files cannot be written.
     """
-    parted = split_records(
+    split = split_records(
         [record_text(line) for line in checked.lines], np.array(checked.strata, dtype=np.int64)
     )
-    is_held_out = parted.is_held_out
+    is_held_out = split.is_held_out
     if is_held_out.all() or not is_held_out.any():
         raise InvalidInputError(
             "no stratum has two usable records that are not nearly the same: none can be held out; an "
@@ -196,7 +196,7 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
                 (heldout if is_out else train).write(line + b"\n")
     except OSError as error:
         raise InvalidInputError(f"cannot write into {folder}: {error.strerror}") from error
-    return parted
+    return split
 
 
 def record_text(line: bytes) -> str:

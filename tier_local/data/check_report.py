@@ -15,19 +15,19 @@ from tier_local.data.split import Split
 def build_check_report(
     layouts: Mapping[RowFile, Layout],
     data: ChatData | ChoicesData,
-    checked: CheckResult,
+    result: CheckResult,
     split: Split | None,
 ) -> dict[str, Any]:
     """All that was found; no word of a record is in it. ``split`` is there if files were written."""
-    usable = len(checked.lines)
-    strata_N = np.array(checked.strata, dtype=np.int64)
+    usable = len(result.lines)
+    strata_N = np.array(result.strata, dtype=np.int64)
     heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
     strata = []
     for number, name in enumerate(strata_of(data)):
         records, held_out = int((strata_N == number).sum()), int(heldout_N[strata_N == number].sum())
         written = {} if split is None else {"training": records - held_out, "heldout": held_out}
         strata.append({"name": name, "records": records, **written})
-    lengths = np.array(checked.lengths or [0])
+    lengths = np.array(result.lengths or [0])
     return {
         "files": [
             {"name": file.path.name, "form": str(file), "columns": str(layout)}
@@ -35,8 +35,8 @@ def build_check_report(
         ],
         "usable": usable,
         "not_usable": [
-            {"reason": reason, "records": refused.records, "first": refused.locations}
-            for reason, refused in sorted(checked.rejected.items(), key=lambda each: -each[1].records)
+            {"reason": reason, "records": rejected.records, "first": rejected.locations}
+            for reason, rejected in sorted(result.rejected.items(), key=lambda each: -each[1].records)
         ],
         "tokens": {
             "median": int(np.median(lengths)),
@@ -44,7 +44,7 @@ def build_check_report(
             "longest": int(lengths.max()),
             "limit": data.max_tokens,
             "over_limit": int((lengths > data.max_tokens).sum()),
-            "cut": checked.truncated,
+            "cut": result.truncated,
         },
         "strata": strata,
         "kept_in_training": 0 if split is None else split.kept_in_training,
@@ -53,15 +53,15 @@ def build_check_report(
     }
 
 
-def format_check_report(facts: Mapping[str, Any]) -> str:
+def format_check_report(report: Mapping[str, Any]) -> str:
     """The facts as lines for a person."""
-    tokens, refused = facts["tokens"], facts["not_usable"]
-    total = facts["usable"] + sum(reason["records"] for reason in refused)
+    tokens, rejected = report["tokens"], report["not_usable"]
+    total = report["usable"] + sum(reason["records"] for reason in rejected)
     over = tokens["over_limit"]
     lines = [
-        *(f"{file['name']}: {file['form']}; {file['columns']}" for file in facts["files"]),
-        f"{facts['usable']} of {total} records are usable",
-        *(f"  {each['records']} not: {each['reason']} ({_format_locations(each)})" for each in refused),
+        *(f"{file['name']}: {file['form']}; {file['columns']}" for file in report["files"]),
+        f"{report['usable']} of {total} records are usable",
+        *(f"  {each['records']} not: {each['reason']} ({_format_locations(each)})" for each in rejected),
     ]
     if tokens["longest"]:
         lines += [
@@ -70,11 +70,11 @@ def format_check_report(facts: Mapping[str, Any]) -> str:
             f"longer than the task's {tokens['limit']} tokens: {over}"
             + (f", of which {tokens['cut']} are cut and {over - tokens['cut']} left out" if over else ""),
         ]
-    if facts["usable"]:
-        lines += _strata_lines(facts["strata"], facts["min_stratum_records"])
-    if kept := facts["kept_in_training"]:
+    if report["usable"]:
+        lines += _strata_lines(report["strata"], report["min_stratum_records"])
+    if kept := report["kept_in_training"]:
         lines.append(f"{kept} more would be held out, but near copies of them are to train")
-    if alike := facts["possible_leaks"]:
+    if alike := report["possible_leaks"]:
         lines += [
             f"{alike} held-out records are nearly the same as some to train, by what nearly all begin with",
             "  if that is an instruction, all is well",
@@ -83,19 +83,19 @@ def format_check_report(facts: Mapping[str, Any]) -> str:
     return "\n".join(lines)
 
 
-def _strata_lines(strata: Sequence[Mapping[str, Any]], least: int) -> list[str]:
+def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list[str]:
     lines = []
     for stratum in strata:
         name = f"stratum {stratum['name']}" if len(strata) > 1 else "all"
         line = f"{name}: {stratum['records']}"
         if "heldout" in stratum:
             line += f", {stratum['training']} to train and {stratum['heldout']} held out"
-        if stratum["records"] < least:
-            line += f"; it counts only if the network has {least}"
+        if stratum["records"] < min_records:
+            line += f"; it counts only if the network has {min_records}"
         lines.append(line)
     return lines
 
 
-def _format_locations(refused: Mapping[str, Any]) -> str:
-    first = refused["first"]
-    return ", ".join(first) + (", …" if refused["records"] > len(first) else "")
+def _format_locations(rejected: Mapping[str, Any]) -> str:
+    first = rejected["first"]
+    return ", ".join(first) + (", …" if rejected["records"] > len(first) else "")

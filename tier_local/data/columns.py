@@ -44,7 +44,7 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("question", "answer"): "question and answer",
 }
 _MAIN_ROLES = ("messages", "prompt", "answer")
-_MAIN_NAMES = frozenset(name for what in _MAIN_ROLES for name in COLUMN_ALIASES[what])
+_MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
 _SAMPLE_ROWS = 1000
 
 
@@ -56,18 +56,18 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """
     named = {}
     for option in options:
-        said, _, names = option.partition("=")
+        key, _, names = option.partition("=")
         # People also say "label=" for the answer, as the column would be called.
-        what = (
-            said
-            if said in COLUMN_ALIASES
-            else next((what for what in COLUMN_ALIASES if said in COLUMN_ALIASES[what]), None)
+        role = (
+            key
+            if key in COLUMN_ALIASES
+            else next((role for role in COLUMN_ALIASES if key in COLUMN_ALIASES[role]), None)
         )
-        if what is None or not names:
+        if role is None or not names:
             raise InvalidInputError(
                 f"--column {option}: WHAT=NAME is needed, WHAT one of {', '.join(COLUMN_ALIASES)}"
             )
-        named[what] = tuple(names.split(",")) if what == "options" else (names,)
+        named[role] = tuple(names.split(",")) if role == "options" else (names,)
     return named
 
 
@@ -77,30 +77,30 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     Raises:
         InvalidInputError: a named column is not there, or question and answer are not found.
     """
-    beginning: list[Mapping[str, Any] | InvalidRecordError] = []
+    sample: list[Mapping[str, Any] | InvalidRecordError] = []
     together: set[frozenset[str]] = set()
     # All rows: files are often put one behind the other.
     for row in file.rows():
-        if len(beginning) < _SAMPLE_ROWS:
-            beginning.append(row.fields)
+        if len(sample) < _SAMPLE_ROWS:
+            sample.append(row.fields)
         if isinstance(row.fields, Mapping):
             together.add(frozenset(_main_names(row.fields)))
-    rows = [fields for fields in beginning if isinstance(fields, Mapping)]
+    rows = [fields for fields in sample if isinstance(fields, Mapping)]
     if not rows:
         hint = (
             "each line must be an object, or the file an array of them"
             if "JSON" in file.format
-            else next(map(str, beginning), "it has no more than the names of columns")
+            else next(map(str, sample), "it has no more than the names of columns")
         )
         raise InvalidInputError(f"{file.path} has no record that can be read as {file.format}; {hint}")
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
-    finder.take(file.path, named)
+    finder.use_named(file.path, named)
     finder.find()
     columns = finder.columns
     is_known = "messages" in columns or {"prompt", "answer"} <= columns.keys()
     # As pandas writes a table, or with the records under a name of their own.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
-    if file.format == "JSON lines" and len(beginning) == 1 and is_table:
+    if file.format == "JSON lines" and len(sample) == 1 and is_table:
         raise InvalidInputError(
             f"{file.path} is one JSON object; an array of records is needed, or one in each line"
         )
@@ -117,7 +117,7 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
 
 def describe_format(columns: Columns) -> str:
     """What people call files with such columns."""
-    main = [columns[what] for what in _MAIN_ROLES if what in columns]
+    main = [columns[role] for role in _MAIN_ROLES if role in columns]
     if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
         return "several forms"
     return _DATASET_FORMATS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
@@ -143,62 +143,62 @@ class _ColumnFinder:
             self._present.setdefault(name.strip().casefold(), []).append(name)
         self.columns: dict[str, tuple[str, ...]] = {}
 
-    def take(self, path: Path, named: Columns) -> None:
+    def use_named(self, path: Path, named: Columns) -> None:
         """Take those that somebody named. Raises InvalidInputError where one is not there."""
-        for what, names in named.items():
+        for role, names in named.items():
             for name in names:
-                if not self._called(name):
+                if not self._matching(name):
                     raise InvalidInputError(f"{path} has no column {name!r}")
-            self.columns[what] = tuple(self._called(name)[0] for name in names)
+            self.columns[role] = tuple(self._matching(name)[0] for name in names)
 
     def find(self) -> None:
         """Find the others."""
         if self.columns.keys() & {"prompt", "answer"}:
-            self._find_questions()
+            self._find_prompt_columns()
         elif "messages" not in self.columns:
-            self._look_for("messages")
-            if "messages" not in self.columns or self._has_questions_beside(self.columns["messages"]):
-                self._find_questions()
-        self._look_for("system", "stratum")
+            self._detect("messages")
+            if "messages" not in self.columns or self._has_prompt_rows_without(self.columns["messages"]):
+                self._find_prompt_columns()
+        self._detect("system", "stratum")
 
-    def _find_questions(self) -> None:
-        self._look_for("prompt", "answer", "context", "options")
+    def _find_prompt_columns(self) -> None:
+        self._detect("prompt", "answer", "context", "options")
         if "instruction" in self._taken():
-            self._look_for("input", "history")
+            self._detect("input", "history")
         # "a" can be the question, if --column says so.
         letters = tuple(takewhile((self._present.keys() - self._taken()).__contains__, ascii_lowercase))
         if "options" not in self.columns and len(letters) > 1:
-            self.columns["options"] = tuple(self._called(letter)[0] for letter in letters)
+            self.columns["options"] = tuple(self._matching(letter)[0] for letter in letters)
 
-    def _has_questions_beside(self, columns: Collection[str]) -> bool:
+    def _has_prompt_rows_without(self, columns: Collection[str]) -> bool:
         """Whether there are rows that have none of the columns, and a question and an answer."""
         return any(
             all(
-                not row.isdisjoint(chain(*map(self._called, COLUMN_ALIASES[part])))
+                not row.isdisjoint(chain(*map(self._matching, COLUMN_ALIASES[part])))
                 for part in ("prompt", "answer")
             )
             for row in self._together
             if row.isdisjoint(columns)
         )
 
-    def _look_for(self, *wanted: str) -> None:
-        for what in wanted:
+    def _detect(self, *wanted: str) -> None:
+        for role in wanted:
             taken = {name for names in self.columns.values() for name in names}
             found: list[str] = []
-            for name in chain(*map(self._called, COLUMN_ALIASES[what])):
+            for name in chain(*map(self._matching, COLUMN_ALIASES[role])):
                 if name not in taken and (
-                    not found or (what in _MAIN_ROLES and self._stands_alone(name, found))
+                    not found or (role in _MAIN_ROLES and self._is_exclusive(name, found))
                 ):
                     found.append(name)
-            if found and what not in self.columns:
-                self.columns[what] = tuple(found)
+            if found and role not in self.columns:
+                self.columns[role] = tuple(found)
 
-    def _stands_alone(self, name: str, others: Collection[str]) -> bool:
+    def _is_exclusive(self, name: str, others: Collection[str]) -> bool:
         """Whether it is filled in somewhere, and never beside one of the others."""
         rows = [row for row in self._together if name in row]
         return bool(rows) and all(row.isdisjoint(others) for row in rows)
 
-    def _called(self, name: str) -> list[str]:
+    def _matching(self, name: str) -> list[str]:
         """The columns of this name whatever their capitals, that with the same ones first."""
         return sorted(self._present.get(name.strip().casefold(), ()), key=lambda column: column != name)
 
@@ -214,10 +214,10 @@ def _main_names(fields: Mapping[str, Any]) -> Iterator[str]:
 
 def _names(fields: Mapping[str, Any]) -> Iterator[str]:
     """The names of the fields, and of those inside them as ``outer.inner``."""
-    waiting = [("", fields)]
-    while waiting:
-        outer, within = waiting.pop()
+    pending = [("", fields)]
+    while pending:
+        outer, within = pending.pop()
         for name, value in within.items():
             yield outer + name
             if isinstance(value, Mapping):
-                waiting.append((f"{outer}{name}.", value))
+                pending.append((f"{outer}{name}.", value))

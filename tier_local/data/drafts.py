@@ -58,8 +58,8 @@ class _DatasetStats:
 
     records: int = 0
     options: int = 0
-    several_turns: int = 0
-    answers: Counter[str] = field(default_factory=Counter)
+    multi_turn: int = 0
+    completions: Counter[str] = field(default_factory=Counter)
     systems: Counter[str] = field(default_factory=Counter)
     strata: Counter[str] = field(default_factory=Counter)
 
@@ -69,17 +69,17 @@ class _DatasetStats:
         systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
         self.records += 1
         self.options += conversation.choice is not None
-        self.several_turns += len(turns) - len(systems) > 2
-        self.answers[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
+        self.multi_turn += len(turns) - len(systems) > 2
+        self.completions[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
         self.systems["".join(systems)] += 1
         if conversation.stratum is not None:
             self.strata[conversation.stratum] += 1
 
     def labels(self) -> tuple[str, ...] | None:
         """The answers in order, if they are short and come again and again."""
-        if self.several_turns or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
+        if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
-        return _frequent_names(_merge_spellings(self.answers), self.records)
+        return _frequent_names(_merge_spellings(self.completions), self.records)
 
     @property
     def system(self) -> str:
@@ -95,47 +95,51 @@ def build_draft(
     Raises:
         InvalidInputError: no record of the files can be used.
     """
-    seen, refused = _DatasetStats(), Counter[str]()
-    for conversation in _conversations(layouts, refused):
-        seen.add(conversation)
-    if not seen.records:
+    stats, rejected = _DatasetStats(), Counter[str]()
+    for conversation in _conversations(layouts, rejected):
+        stats.add(conversation)
+    if not stats.records:
         raise InvalidInputError(
-            f"no record of the files has a question and an answer{_most_common_reason(refused)}"
+            f"no record of the files has a question and an answer{_most_common_reason(rejected)}"
         )
     try:
-        data, lengths = _sample_lengths(seen, "model", tokenizer, layouts)
+        data, lengths = _sample_lengths(stats, "model", tokenizer, layouts)
     except InvalidInputError:
-        data, lengths = _sample_lengths(seen, "plain", tokenizer, layouts)
-    tokens, asked = np.array(lengths).T
-    needed = np.minimum(tokens, asked + _MAX_COMPLETION_TOKENS)
-    most = min(_round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS)
-    return render_draft(source, data, count_parameters(model), most, fitting=float(np.mean(tokens <= most)))
+        data, lengths = _sample_lengths(stats, "plain", tokenizer, layouts)
+    tokens, prompt_lengths = np.array(lengths).T
+    needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
+    max_tokens = min(
+        _round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS
+    )
+    return render_draft(
+        source, data, count_parameters(model), max_tokens, fitting=float(np.mean(tokens <= max_tokens))
+    )
 
 
 def _sample_lengths(
-    seen: _DatasetStats,
+    stats: _DatasetStats,
     template: Literal["model", "plain"],
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, Layout],
 ) -> tuple[ChatData | ChoicesData, list[tuple[int, int]]]:
     """How the records are asked by a template, and how many tokens some of them and their questions have."""
-    data = _build_data_spec(seen, template)
+    data = _build_data_spec(stats, template)
     checker = DataChecker(data, tokenizer)
-    lengths, refused = [], Counter[str]()
-    for conversation in islice(_conversations(layouts), 0, None, seen.records // _SAMPLE_RECORDS + 1):
+    lengths, rejected = [], Counter[str]()
+    for conversation in islice(_conversations(layouts), 0, None, stats.records // _SAMPLE_RECORDS + 1):
         try:
             lengths.append(checker.count_tokens(conversation.to_json_line(data)))
         except (InvalidRecordError, InvalidInputError) as error:
-            refused[str(error)] += 1
+            rejected[str(error)] += 1
     if not lengths:
-        raise InvalidInputError(f"no record of the files can be learnt from{_most_common_reason(refused)}")
+        raise InvalidInputError(f"no record of the files can be learnt from{_most_common_reason(rejected)}")
     return data, lengths
 
 
 def _conversations(
-    layouts: Mapping[RowFile, Layout], refused: Counter[str] | None = None
+    layouts: Mapping[RowFile, Layout], rejected: Counter[str] | None = None
 ) -> Iterator[Conversation]:
-    """What can be read; why the rest cannot is counted in ``refused``."""
+    """What can be read; why the rest cannot is counted in ``rejected``."""
     for file, layout in layouts.items():
         for row in file.rows():
             try:
@@ -145,15 +149,15 @@ def _conversations(
                 # What cannot be written as a line cannot be written into a draft either.
                 conversation.to_json_line(_ANY_CHAT)
             except InvalidRecordError as error:
-                if refused is not None:
-                    refused[str(error)] += 1
+                if rejected is not None:
+                    rejected[str(error)] += 1
                 continue
             yield conversation
 
 
-def _most_common_reason(refused: Counter[str]) -> str:
+def _most_common_reason(rejected: Counter[str]) -> str:
     """The commonest reason; it quotes no record."""
-    return f"; mostly: {refused.most_common(1)[0][0]}" if refused else ""
+    return f"; mostly: {rejected.most_common(1)[0][0]}" if rejected else ""
 
 
 def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
@@ -167,32 +171,32 @@ def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None
     return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
 
 
-def _merge_spellings(answers: Counter[str]) -> Counter[str]:
+def _merge_spellings(completions: Counter[str]) -> Counter[str]:
     """The answers, rare spellings of one counted as the common one; "Aa" and "aa" can be genotypes."""
-    together = Counter[str]()
+    merged = Counter[str]()
     common: dict[str, str] = {}
-    for answer, count in answers.most_common():
-        spelt = common.setdefault(normalize_label(answer), answer)
-        together[spelt if count < _RARE_SPELLING * answers[spelt] else answer] += count
-    return together
+    for completion, count in completions.most_common():
+        spelling = common.setdefault(normalize_label(completion), completion)
+        merged[spelling if count < _RARE_SPELLING * completions[spelling] else completion] += count
+    return merged
 
 
 def _round_up_tokens(tokens: float) -> int:
     return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
 
 
-def _build_data_spec(seen: _DatasetStats, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
+def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
     """The part ``data`` of the spec, with no limit of tokens yet."""
-    labels = seen.labels()
+    labels = stats.labels()
     if labels is None:
         return ChatData(
             kind="chat",
             template=template,
             max_tokens=UNLIMITED_TOKENS,
-            strata=_frequent_names(seen.strata, seen.records),
+            strata=_frequent_names(stats.strata, stats.records),
         )
     hint = ""
-    if seen.options:
+    if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
         # A prompt has one place for the record's text.
@@ -201,18 +205,18 @@ def _build_data_spec(seen: _DatasetStats, template: Literal["model", "plain"]) -
         kind="choices",
         template=template,
         max_tokens=UNLIMITED_TOKENS,
-        system=seen.system or None,
+        system=stats.system or None,
         prompt="{text}" + hint,
         labels=labels,
     )
 
 
 def render_draft(
-    source: Source, data: ChatData | ChoicesData, parameters: int, most: int, fitting: float
+    source: Source, data: ChatData | ChoicesData, parameters: int, max_tokens: int, fitting: float
 ) -> str:
-    """A draft whose records have at most ``most`` tokens, as the share ``fitting`` of them has."""
-    habit = select_preset(parameters)
-    answer = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
+    """A draft whose records have at most ``max_tokens`` tokens, as the share ``fitting`` of them has."""
+    preset = select_preset(parameters)
+    completion = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
 # A draft of a task. Change what you like; docs/train.md says what there is to choose.
@@ -222,12 +226,12 @@ schema = "collegium.task/2"
 name = "my-task"
 # One sentence, which each network sees before it approves; and a made-up record, never a patient's.
 # purpose = "Suggests the ward for a new patient."
-# example = {{ text = "A made-up text.", completion = {_toml(answer)} }}
+# example = {{ text = "A made-up text.", completion = {_toml(completion)} }}
 
 [base_model]
 source = {{ {fields} }}
 # "bfloat16" takes half the memory of "float32"; "nf4" an eighth, and needs collegium[nf4].
-precision = "{habit.precision}"
+precision = "{preset.precision}"
 
 [adapter]
 # docs/adapters.md has other methods, and what to change with them.
@@ -242,21 +246,21 @@ blocks = "all"
 {_data_lines(data)}
 # {math.floor(100 * fitting)} % of the records have at most so many tokens; more take more memory.
 # Of longer ones the end is cut off ("cut"), or they are left out ("skip").
-max_tokens = {most}
+max_tokens = {max_tokens}
 too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _MIN_COVERAGE else "skip")}
 # A stratum with fewer records in a whole network does not count.
 min_stratum_records = 2
 
 [training]
 # Usual for {parameters / 1e9:.2g} billion parameters; larger models need smaller rates.
-learning_rate = {habit.learning_rate}
+learning_rate = {preset.learning_rate}
 # Of each hospital in a round.
 steps = 10
 batch_size = 16
 # So many records of a batch are computed at once; fewer take less memory, and so does gradient_checkpointing.
 # The command genesis says what a step takes.
-micro_batch_size = {suggest_micro_batch_size(most)}
-gradient_checkpointing = {_toml(habit.gradient_checkpointing)}
+micro_batch_size = {suggest_micro_batch_size(max_tokens)}
+gradient_checkpointing = {_toml(preset.gradient_checkpointing)}
 seed = 1
 
 [training.schedule]

@@ -68,22 +68,22 @@ class Conversation:
             turns = turns[1:]
         if [turn["role"] for turn in turns] != ["user", "assistant"]:
             raise InvalidRecordError("messages", "a task of choices takes one question and one answer")
-        letter, words = self.choice or ("", turns[1]["content"])
-        label = letter if letter in data.labels else _match_label(words, data.labels)
+        letter, text = self.choice or ("", turns[1]["content"])
+        label = letter if letter in data.labels else _match_label(text, data.labels)
         return _json({"text": turns[0]["content"], "label": label})
 
 
-def normalize_label(words: object) -> str:
+def normalize_label(text: object) -> str:
     """What people mean alike: "Yes", "yes" and "yes."."""
-    return str(words).casefold().strip(" .")
+    return str(text).casefold().strip(" .")
 
 
-def _match_label(words: object, labels: Sequence[str]) -> object:
+def _match_label(text: object, labels: Sequence[str]) -> object:
     """The label that the words are but for capitals and a full stop, if there is one such label."""
-    if words in labels:
-        return words
-    alike = [label for label in labels if normalize_label(label) == normalize_label(words)]
-    return alike[0] if len(alike) == 1 else words
+    if text in labels:
+        return text
+    alike = [label for label in labels if normalize_label(label) == normalize_label(text)]
+    return alike[0] if len(alike) == 1 else text
 
 
 @dataclass(frozen=True)
@@ -108,15 +108,15 @@ class Layout:
         if "options" not in columns:
             return layout
         # All rows, because files are often sorted by their answers.
-        if (reading := infer_option_parser(layout._answered(file))) is None:
+        if (option_parser := infer_option_parser(layout._completions_with_options(file))) is None:
             raise InvalidInputError(
                 f"{file.path}: the answers are numbers, and none shows whether the first option is 0 or 1; "
                 "write letters"
             )
-        return replace(layout, reading=reading)
+        return replace(layout, option_parser=option_parser)
 
     def __str__(self) -> str:
-        columns = (f"{what}={','.join(names)}" for what, names in self.columns.items())
+        columns = (f"{field}={','.join(names)}" for field, names in self.columns.items())
         unused = f", not used: {', '.join(map(shown, self.unused[:_SHOWN_UNUSED]))}" if self.unused else ""
         return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
@@ -138,7 +138,7 @@ class Layout:
             choice = self._choice(fields, options) if options else None
             turns = [
                 *self._history(fields),
-                *self._question(fields, options),
+                *self._prompt_turns(fields, options),
                 *(
                     [_turn("assistant", f"{choice[0]}. {choice[1]}")]
                     if choice
@@ -150,18 +150,18 @@ class Layout:
             turns = [_turn("system", system), *turns]
         return Conversation(tuple(turns), stratum, choice)
 
-    def _value(self, fields: Mapping[str, Any], what: str) -> Any:
-        values = (_get_nested(fields, name) for name in self.columns.get(what, ()))
+    def _value(self, fields: Mapping[str, Any], field: str) -> Any:
+        values = (_get_nested(fields, name) for name in self.columns.get(field, ()))
         return next(filter(has_value, values), None)
 
-    def _text(self, fields: Mapping[str, Any], what: str) -> str:
-        return _text(what, self._value(fields, what))
+    def _text(self, fields: Mapping[str, Any], field: str) -> str:
+        return _text(field, self._value(fields, field))
 
-    def _question(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
-        asked = self._value(fields, "prompt")
-        if _has_turns(asked):
-            return _turns("prompt", asked, "user")
-        if not (text := _text("prompt", asked)):
+    def _prompt_turns(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
+        prompt = self._value(fields, "prompt")
+        if _has_turns(prompt):
+            return _turns("prompt", prompt, "user")
+        if not (text := _text("prompt", prompt)):
             raise InvalidRecordError("prompt", "empty")
         if options:
             text = format_question(text, options)
@@ -174,8 +174,8 @@ class Layout:
         try:
             return [
                 _turn(role, _text("history", text))
-                for asked, answered in pairs
-                for role, text in (("user", asked), ("assistant", answered))
+                for prompt, completion in pairs
+                for role, text in (("user", prompt), ("assistant", completion))
             ]
         except (TypeError, ValueError):
             raise InvalidRecordError("history", "no pairs of question and answer") from None
@@ -202,7 +202,7 @@ class Layout:
             raise InvalidRecordError("options", f"more than {len(ascii_uppercase)}")
         return options
 
-    def _answered(self, file: RowFile) -> Iterator[tuple[str, Sequence[str]]]:
+    def _completions_with_options(self, file: RowFile) -> Iterator[tuple[str, Sequence[str]]]:
         """All answers with the options that they are for."""
         for row in file.rows():
             with suppress(InvalidRecordError):
@@ -211,10 +211,10 @@ class Layout:
 
     def _choice(self, fields: Mapping[str, Any], options: Sequence[str]) -> tuple[str, str]:
         """The option that the answer names, as its letter and its words."""
-        place = self.option_parser(self._text(fields, "answer"), options)
-        if place is None:
+        index = self.option_parser(self._text(fields, "answer"), options)
+        if index is None:
             raise InvalidRecordError("answer", "none of the options")
-        return ascii_uppercase[place], options[place]
+        return ascii_uppercase[index], options[index]
 
 
 def load_records(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
@@ -281,20 +281,20 @@ def _has_turns(value: object) -> bool:
 def _trim_turns(turns: list[Turn]) -> list[Turn]:
     """Without a greeting before the first question and a last word after the last answer."""
     system = [turn for turn in turns[:1] if turn["role"] == "system"]
-    said = turns[len(system) :]
-    while len(said) > 2 and said[0]["role"] == "assistant":
-        said = said[1:]
-    while len(said) > 2 and said[-1]["role"] == "user":
-        said = said[:-1]
-    return [*system, *said]
+    dialogue = turns[len(system) :]
+    while len(dialogue) > 2 and dialogue[0]["role"] == "assistant":
+        dialogue = dialogue[1:]
+    while len(dialogue) > 2 and dialogue[-1]["role"] == "user":
+        dialogue = dialogue[:-1]
+    return [*system, *dialogue]
 
 
-def _turns(what: str, value: Any, role: str) -> list[Turn]:
+def _turns(field: str, value: Any, role: str) -> list[Turn]:
     """A list of turns, or the one that a text is; what is wrong in a turn, the trainer's code says."""
-    value = _parse_cell(value) if what == "messages" else value
-    if _has_turns(value) or (what == "messages" and isinstance(value, list)):
+    value = _parse_cell(value) if field == "messages" else value
+    if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
-            raise InvalidRecordError(what, "no list of turns")
+            raise InvalidRecordError(field, "no list of turns")
         turns = [
             _turn(
                 *(
@@ -305,13 +305,13 @@ def _turns(what: str, value: Any, role: str) -> list[Turn]:
             for turn in value
         ]
         # Many tools write a system message for every record, empty or not.
-        if said := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
-            return said
-        raise InvalidRecordError(what, "empty")
-    if not (text := _text(what, value)):
-        raise InvalidRecordError(what, "empty")
-    if what == "messages":
-        raise InvalidRecordError(what, "no list of turns; in a table it must be JSON")
+        if dialogue := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
+            return dialogue
+        raise InvalidRecordError(field, "empty")
+    if not (text := _text(field, value)):
+        raise InvalidRecordError(field, "empty")
+    if field == "messages":
+        raise InvalidRecordError(field, "no list of turns; in a table it must be JSON")
     return [_turn(role, text)]
 
 
@@ -330,7 +330,7 @@ def _parse_cell(value: Any) -> Any:
     return value
 
 
-def _text(what: str, value: Any) -> str:
+def _text(field: str, value: Any) -> str:
     if isinstance(value, str):
         return value.strip()
     if value is None or (isinstance(value, float | Decimal) and not math.isfinite(value)):
@@ -342,8 +342,8 @@ def _text(what: str, value: Any) -> str:
         return str(int(value)) if value == int(value) else str(value)
     if isinstance(value, list):
         # Of an answer that several people gave, one is enough.
-        return "\n".join(dict.fromkeys(_text(what, part) for part in value))
-    raise InvalidRecordError(what, "neither text nor a number")
+        return "\n".join(dict.fromkeys(_text(field, part) for part in value))
+    raise InvalidRecordError(field, "neither text nor a number")
 
 
 def _json(fields: Mapping[str, Any]) -> bytes:

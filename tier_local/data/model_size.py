@@ -40,7 +40,7 @@ _CORE_OPERATIONS_PER_S = 1e11
 
 def select_preset(parameters: int) -> SizePreset:
     """What suits a model with so many parameters."""
-    return next(habit for habit in _PRESETS if parameters <= habit.parameters)
+    return next(preset for preset in _PRESETS if parameters <= preset.parameters)
 
 
 def suggest_micro_batch_size(max_tokens: int) -> int:
@@ -95,9 +95,9 @@ def require_fits_context(spec: TaskSpec, folder: Path) -> None:
     Raises:
         InvalidInputError: the task's records may be longer than the model in ``folder`` reads.
     """
-    positions = get_context_length(folder)
+    context_length = get_context_length(folder)
     longest = spec.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
-    if positions is not None and longest > positions:
+    if context_length is not None and longest > context_length:
         raise InvalidInputError(
-            f"data/max_tokens: records may have {longest} tokens, and the base model reads {positions}"
+            f"data/max_tokens: records may have {longest} tokens, and the base model reads {context_length}"
         )

@@ -41,20 +41,17 @@ def match_one_based(answer: str, options: Sequence[str]) -> int | None:
 _PARSERS: tuple[OptionParser, ...] = (match_letter, match_text, match_zero_based, match_one_based)
 
 
-def infer_option_parser(answered: Iterable[tuple[str, Sequence[str]]]) -> OptionParser | None:
+def infer_option_parser(rows: Iterable[tuple[str, Sequence[str]]]) -> OptionParser | None:
     """What makes sense of the most answers, each of which comes with its options.
 
     None: they are numbers, and nothing shows which the first option's is.
     """
-    fitting = Counter(
-        reading
-        for answer, options in answered
-        for reading in _PARSERS
-        if reading(answer, options) is not None
+    matches = Counter(
+        parser for answer, options in rows for parser in _PARSERS if parser(answer, options) is not None
     )
-    best = max(_PARSERS, key=lambda reading: fitting[reading])
+    best = max(_PARSERS, key=lambda parser: matches[parser])
     return (
-        None if best is match_zero_based and fitting[match_zero_based] == fitting[match_one_based] else best
+        None if best is match_zero_based and matches[match_zero_based] == matches[match_one_based] else best
     )
 
 
@@ -64,8 +61,8 @@ def format_question(question: str, options: Sequence[str]) -> str:
     return "\n".join([f"Question: {question}", "Options:", *lines])
 
 
-def _index_if_valid(place: int, options: Sequence[str]) -> int | None:
-    return place if 0 <= place < len(options) else None
+def _index_if_valid(index: int, options: Sequence[str]) -> int | None:
+    return index if 0 <= index < len(options) else None
 
 
 def _find_option(answer: str, options: Sequence[str]) -> int | None:

@@ -59,27 +59,27 @@ def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
     return _groups(texts, "") if _common_prefix(texts) else None
 
 
-def _groups(texts: Sequence[str], beginning: str) -> NDArray[np.int64]:
+def _groups(texts: Sequence[str], prefix: str) -> NDArray[np.int64]:
     minima_NH = np.empty((len(texts), _H), dtype=np.uint32)
-    for place, text in enumerate(texts):
-        minima_NH[place] = _minhash(_hash_shingles(text.removeprefix(beginning)))
+    for index, text in enumerate(texts):
+        minima_NH[index] = _minhash(_hash_shingles(text.removeprefix(prefix)))
     minima_DH, number_N = np.unique(minima_NH, axis=0, return_inverse=True)
     parent = list(range(len(minima_DH)))
 
-    def root(place: int) -> int:
-        while parent[place] != place:
-            parent[place] = place = parent[parent[place]]
-        return place
+    def root(index: int) -> int:
+        while parent[index] != index:
+            parent[index] = index = parent[parent[index]]
+        return index
 
     for first in range(0, _H, _R):
         keys_D = (minima_DH[:, first : first + _R] * _FACTORS_R).sum(axis=1)
         order_D = np.argsort(keys_D, kind="stable")
         is_candidate = keys_D[order_D[:-1]] == keys_D[order_D[1:]]
         one, other = order_D[:-1][is_candidate], order_D[1:][is_candidate]
-        is_alike = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _MIN_SIMILARITY
-        for left, right in zip(one[is_alike].tolist(), other[is_alike].tolist(), strict=True):
+        is_similar = (minima_DH[one] == minima_DH[other]).mean(axis=1) >= _MIN_SIMILARITY
+        for left, right in zip(one[is_similar].tolist(), other[is_similar].tolist(), strict=True):
             parent[root(left)] = root(right)
-    roots_D = np.array([root(place) for place in range(len(minima_DH))], dtype=np.int64)
+    roots_D = np.array([root(index) for index in range(len(minima_DH))], dtype=np.int64)
     return roots_D[number_N.ravel()]
 
 
@@ -91,24 +91,24 @@ def _common_prefix(texts: Sequence[str]) -> str:
     ordered = sorted(set(texts))
     others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
     letters = zip(ordered[others], ordered[-1 - others], strict=False)
-    beginning = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], letters))
+    prefix = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], letters))
     # What differs right behind it is in as many runs as elsewhere.
-    return beginning[: 1 - _SHINGLE_BYTES]
+    return prefix[: 1 - _SHINGLE_BYTES]
 
 
 def _hash_shingles(text: str) -> NDArray[np.uint32]:
     """A hash of each run of eight bytes (S)."""
     data = text.encode().ljust(_SHINGLE_BYTES)
     # A number begins at every byte, over the seven that follow.
-    runs_S: NDArray[np.uint64] = np.ndarray(
+    shingles_S: NDArray[np.uint64] = np.ndarray(
         (len(data) - _SHINGLE_BYTES + 1,), dtype="<u8", buffer=data, strides=(1,)
     )
-    return ((runs_S * np.uint64(0x9E3779B97F4A7C15)) >> np.uint64(32)).astype(np.uint32)
+    return ((shingles_S * np.uint64(0x9E3779B97F4A7C15)) >> np.uint64(32)).astype(np.uint32)
 
 
-def _minhash(runs_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
-    if len(runs_S) > _MAX_SHINGLES:
+def _minhash(shingles_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
+    if len(shingles_S) > _MAX_SHINGLES:
         # Two texts that are nearly the same have nearly the same smallest hashes.
-        runs_S = np.partition(runs_S, _MAX_SHINGLES)[:_MAX_SHINGLES]
-    minima_H: NDArray[np.uint32] = (_FACTORS_H[:, None] * runs_S + _OFFSETS_H[:, None]).min(axis=1)
+        shingles_S = np.partition(shingles_S, _MAX_SHINGLES)[:_MAX_SHINGLES]
+    minima_H: NDArray[np.uint32] = (_FACTORS_H[:, None] * shingles_S + _OFFSETS_H[:, None]).min(axis=1)
     return minima_H

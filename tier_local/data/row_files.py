@@ -78,7 +78,7 @@ _SEPARATORS = "\t;,|"
 
 @dataclass(frozen=True)
 class Row:
-    """A row's fields by name, or why it has none. ``place`` counts the file's units from 1."""
+    """A row's fields by name, or why it has none. ``position`` counts the file's units from 1."""
 
     number: int
     fields: Mapping[str, Any] | InvalidRecordError
@@ -104,30 +104,30 @@ class RowFile:
         with _translate_errors(path):
             with path.open("rb") as file:
                 start = file.read(8)
-            packing = next(
+            compression = next(
                 (found for magic, found in _COMPRESSION_MAGIC.items() if start.startswith(magic)), None
             )
-            with _open_decompressed(path, packing) as file:
+            with _open_decompressed(path, compression) as file:
                 start = file.read(8)
             if start.startswith(_OLD_WORKBOOK):
                 raise _workbook_error(path)
             table = next((found for magic, found in _TABLE_MAGIC.items() if start.startswith(magic)), None)
             if table is not None:
-                if packing is not None:
-                    raise InvalidInputError(f"{path} is {table} inside {packing}; unpack it")
+                if compression is not None:
+                    raise InvalidInputError(f"{path} is {table} inside {compression}; unpack it")
                 return cls(path, table)
-            encoding = _detect_encoding(path, packing, start)
-            with _open_text(path, packing, encoding) as text:
-                beginning = text.read(_CHUNK_BYTES).lstrip()
-        if not beginning:
+            encoding = _detect_encoding(path, compression, start)
+            with _open_text(path, compression, encoding) as text:
+                head = text.read(_CHUNK_BYTES).lstrip()
+        if not head:
             raise InvalidInputError(f"{path} is empty")
-        if len(_CONTROL.findall(beginning)) > _MAX_CONTROL * len(beginning):
+        if len(_CONTROL.findall(head)) > _MAX_CONTROL * len(head):
             raise InvalidInputError(
                 f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed"
             )
-        if beginning[0] in "{[":
-            return cls(path, "JSON lines" if beginning[0] == "{" else "JSON array", packing, encoding)
-        return cls(path, "CSV", packing, encoding, _detect_separator(beginning))
+        if head[0] in "{[":
+            return cls(path, "JSON lines" if head[0] == "{" else "JSON array", compression, encoding)
+        return cls(path, "CSV", compression, encoding, _detect_separator(head))
 
     @property
     def unit(self) -> str:
@@ -179,8 +179,8 @@ def _translate_errors(path: Path) -> Iterator[None]:
         raise InvalidInputError(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
 
 
-def _open_decompressed(path: Path, packing: Compression | None) -> IO[bytes]:
-    match packing:
+def _open_decompressed(path: Path, compression: Compression | None) -> IO[bytes]:
+    match compression:
         case None:
             return path.open("rb")
         case "gzip":
@@ -212,29 +212,31 @@ def _workbook_error(path: Path) -> InvalidInputError:
     return InvalidInputError(f"{path} is a workbook of Excel or its kin; save it as CSV")
 
 
-def _open_text(path: Path, packing: Compression | None, encoding: str) -> IO[str]:
+def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO[str]:
     # Bytes that are no characters come as surrogates, so that they cost their row and not the file.
     errors = "strict" if encoding.startswith(("utf-16", "utf-32")) else "surrogateescape"
-    return io.TextIOWrapper(_open_decompressed(path, packing), encoding=encoding, errors=errors, newline="")
+    return io.TextIOWrapper(
+        _open_decompressed(path, compression), encoding=encoding, errors=errors, newline=""
+    )
 
 
-def _detect_encoding(path: Path, packing: Compression | None, start: bytes) -> str:
+def _detect_encoding(path: Path, compression: Compression | None, start: bytes) -> str:
     """UTF-8, unless more of what is not ASCII is no UTF-8 than is: Excel writes as its country's Windows."""
     wide = json.detect_encoding(start)
     if not wide.startswith("utf-8"):
         return wide
     decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-    broken = whole = 0
+    broken = valid = 0
     sample = bytearray()
-    with _open_decompressed(path, packing) as file:
+    with _open_decompressed(path, compression) as file:
         while chunk := file.read(_CHUNK_BYTES):
             text = decoder.decode(chunk)
             if not text.isascii():
                 broken += len(_BROKEN.findall(text))
-                whole += len(_NOT_ASCII.findall(text))
+                valid += len(_NOT_ASCII.findall(text))
                 if len(sample) < _SAMPLE_BYTES:
                     sample += b"\n".join(line for line in chunk.splitlines() if not line.isascii())
-    if broken <= whole:
+    if broken <= valid:
         return "utf-8-sig"
     other = sum(map(len, _NON_LATIN_RUN.findall(sample)))
     is_latin = other < sum(byte > 0x7F for byte in sample) / 2
@@ -274,38 +276,36 @@ def _json_lines(text: IO[str]) -> Iterator[Row]:
 
 def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
     decoder = json.JSONDecoder()
-    buffer, place, number = text.read(_CHUNK_BYTES).lstrip()[1:], 0, 1
+    buffer, position, number = text.read(_CHUNK_BYTES).lstrip()[1:], 0, 1
     while True:
-        place = _BETWEEN.match(buffer, place).end()  # type: ignore[union-attr]  # it matches everywhere
-        if buffer[place : place + 1] == "]":
-            if buffer[place + 1 :].strip() or text.read(_CHUNK_BYTES).strip():
+        position = _BETWEEN.match(buffer, position).end()  # type: ignore[union-attr]  # it matches everywhere
+        if buffer[position : position + 1] == "]":
+            if buffer[position + 1 :].strip() or text.read(_CHUNK_BYTES).strip():
                 raise InvalidInputError(
                     f"{path} goes on behind its JSON array; write one array, or JSON lines"
                 )
             return
         try:
-            value, place = decoder.raw_decode(buffer, place)
+            value, position = decoder.raw_decode(buffer, position)
         except (ValueError, RecursionError):
             more = text.read(_CHUNK_BYTES)
-            if not more or len(buffer) - place > _MAX_CHARACTERS:
+            if not more or len(buffer) - position > _MAX_CHARACTERS:
                 raise InvalidInputError(
                     f"{path} is no JSON from record {number} on, or not whole; "
                     "as JSON lines, the others could be read"
                 ) from None
-            buffer, place = buffer[place:] + more, 0
+            buffer, position = buffer[position:] + more, 0
             continue
         yield Row(number, _fields(value))
         number += 1
 
 
-def _detect_separator(beginning: str) -> str:
+def _detect_separator(head: str) -> str:
     """What stands between the names of the columns; names seldom have such signs in them."""
     # Excel can say it in a line of its own.
-    if found := re.match(r"sep=(.)\r?\n", beginning):
+    if found := re.match(r"sep=(.)\r?\n", head):
         return found[1]
-    return max(
-        _SEPARATORS, key=lambda separator: len(next(_csv(io.StringIO(beginning, newline=""), separator)))
-    )
+    return max(_SEPARATORS, key=lambda separator: len(next(_csv(io.StringIO(head, newline=""), separator))))
 
 
 def _csv(text: IO[str], separator: str, strict: bool = False) -> "Iterator[list[str]]":
@@ -319,22 +319,22 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
     reader: Any = _csv(text, separator, strict=True)
     names: list[str] | None = None
     while True:
-        place = reader.line_num + 1
+        position = reader.line_num + 1
         try:
             cells = next(reader)
         except StopIteration:
             return
         except csv.Error:
-            if reader.line_num - place > _MAX_LINES:
+            if reader.line_num - position > _MAX_LINES:
                 raise InvalidInputError(
-                    f"{path}: a quotation mark in line {place} or behind it is not closed, so that the "
+                    f"{path}: a quotation mark in line {position} or behind it is not closed, so that the "
                     "records after it cannot be told apart"
                 ) from None
             fault = InvalidRecordError(
                 "the record", 'its quotation marks do not match; one inside is written ""'
             )
             # Each of these lines may have been a record.
-            yield from (Row(line, fault) for line in range(place, reader.line_num + 1))
+            yield from (Row(line, fault) for line in range(position, reader.line_num + 1))
             continue
         if not any(cells) or (names is None and cells[0].startswith("sep=")):
             continue
@@ -344,18 +344,18 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
                 raise InvalidInputError(f"{path}: two columns have the same name; change one")
         elif len(cells) < len(names) or any(cells[len(names) :]):
             yield Row(
-                place, InvalidRecordError("the record", "not as many fields as the first line has names")
+                position, InvalidRecordError("the record", "not as many fields as the first line has names")
             )
         else:
-            yield Row(place, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
+            yield Row(position, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
 
 
-def _table_rows(path: Path, form: FileFormat) -> Iterator[Row]:
+def _table_rows(path: Path, file_format: FileFormat) -> Iterator[Row]:
     import pyarrow
 
     number = 0
     try:
-        for batch in _batches(path, form):
+        for batch in _batches(path, file_format):
             for fields in batch.to_pylist():
                 number += 1
                 yield Row(number, _decode_bytes(fields))
@@ -368,11 +368,11 @@ def _table_rows(path: Path, form: FileFormat) -> Iterator[Row]:
         ) from error
 
 
-def _batches(path: Path, form: FileFormat) -> "Iterator[pyarrow.RecordBatch]":
+def _batches(path: Path, file_format: FileFormat) -> "Iterator[pyarrow.RecordBatch]":
     import pyarrow
     import pyarrow.parquet
 
-    if form == "Parquet":
+    if file_format == "Parquet":
         with pyarrow.parquet.ParquetFile(path) as file:
             yield from file.iter_batches(batch_size=1000)
     else:

@@ -33,12 +33,12 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
     """Part records by what they say and their strata (N)."""
     # Capitals and spaces are no difference.
     texts = [" ".join(text.casefold().split()) for text in texts]
-    own_N = np.array([_hash_to_unit_interval(text) for text in texts])
+    hash_N = np.array([_hash_to_unit_interval(text) for text in texts])
     groups, group_N = np.unique(group_near_duplicates(texts), return_inverse=True)
     highest = np.zeros(len(groups))
-    np.maximum.at(highest, group_N, own_N)
+    np.maximum.at(highest, group_N, hash_N)
     is_held_out = highest < _HELD_OUT_FRACTION
-    is_kept_N = (own_N < _HELD_OUT_FRACTION) & ~is_held_out[group_N]
+    is_kept_N = (hash_N < _HELD_OUT_FRACTION) & ~is_held_out[group_N]
     for stratum in np.unique(strata_N):
         members = np.unique(group_N[strata_N == stratum])
         if len(members) > 1 and not is_held_out[members].any():
@@ -46,10 +46,14 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
         elif len(members) > 1 and is_held_out[members].all():
             is_held_out[members[highest[members].argmax()]] = False
     is_held_out_N = is_held_out[group_N]
-    whole_N = group_including_prefix(texts)
-    alike = 0 if whole_N is None else int(np.isin(whole_N[is_held_out_N], whole_N[~is_held_out_N]).sum())
+    with_prefix_N = group_including_prefix(texts)
+    leaks = (
+        0
+        if with_prefix_N is None
+        else int(np.isin(with_prefix_N[is_held_out_N], with_prefix_N[~is_held_out_N]).sum())
+    )
     return Split(
-        is_held_out_N, kept_in_training=int((is_kept_N & ~is_held_out_N).sum()), possible_leaks=alike
+        is_held_out_N, kept_in_training=int((is_kept_N & ~is_held_out_N).sum()), possible_leaks=leaks
     )
 
 

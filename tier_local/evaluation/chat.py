@@ -26,24 +26,24 @@ class ChatSession:
             InvalidInputError: all that was said is longer than the task's records may be.
         """
         messages = [*self._messages, Message(role="user", content=text)]
-        question = torch.from_numpy(self._models.encoder.encode_prompt(messages)).long().unsqueeze(0)
-        room = self._data.max_tokens - question.shape[1]
-        if room < 1:
+        input_ids = torch.from_numpy(self._models.encoder.encode_prompt(messages)).long().unsqueeze(0)
+        max_new_tokens = self._data.max_tokens - input_ids.shape[1]
+        if max_new_tokens < 1:
             raise InvalidInputError(
                 f"this is longer than the task's {self._data.max_tokens} tokens; begin again"
             )
-        room = max(map(len, self._models.encoder.label_token_ids), default=room)
+        max_new_tokens = max(map(len, self._models.encoder.label_token_ids), default=max_new_tokens)
         model = self._models.activate(self._name)
-        question = question.to(model.device)
-        written = model.generate(
-            input_ids=question,
-            attention_mask=torch.ones_like(question),
-            generation_config=greedy_config(room, self._models.stop_token_ids),
+        input_ids = input_ids.to(model.device)
+        output_ids = model.generate(
+            input_ids=input_ids,
+            attention_mask=torch.ones_like(input_ids),
+            generation_config=greedy_config(max_new_tokens, self._models.stop_token_ids),
             streamer=_CallbackStreamer(self._models.tokenizer, write),
         )
         if isinstance(self._data, ChatData):
-            answer = self._models.decode(written[0, question.shape[1] :].tolist())
-            self._messages = [*messages, Message(role="assistant", content=answer)]
+            completion = self._models.decode(output_ids[0, input_ids.shape[1] :].tolist())
+            self._messages = [*messages, Message(role="assistant", content=completion)]
 
 
 class _CallbackStreamer(TextStreamer):  # type: ignore[misc]

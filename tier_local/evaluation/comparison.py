@@ -73,18 +73,18 @@ class MetricValues:
 
 def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
     """Each model's means with their 95 % intervals."""
-    figures: dict[str, dict[Metric, MetricResult]] = {}
+    results: dict[str, dict[Metric, MetricResult]] = {}
     for column in columns:
         for name, values_B in column.values.items():
-            more_B = values_B - column.values[BASE]
+            delta_B = values_B - column.values[BASE]
             if column.metric in _PROPORTIONS:
-                found, more = wilson_interval(values_B > 0), paired_difference_interval(more_B)
+                found, delta = wilson_interval(values_B > 0), paired_difference_interval(delta_B)
             else:
-                found, more = bootstrap_mean(values_B, column.strata), bootstrap_mean(more_B, column.strata)
-            figures.setdefault(name, {})[column.metric] = MetricResult(
-                **found.model_dump(), delta_vs_base=None if name == BASE else more
+                found, delta = bootstrap_mean(values_B, column.strata), bootstrap_mean(delta_B, column.strata)
+            results.setdefault(name, {})[column.metric] = MetricResult(
+                **found.model_dump(), delta_vs_base=None if name == BASE else delta
             )
-    return figures
+    return results
 
 
 class ModelComparison:
@@ -97,14 +97,14 @@ class ModelComparison:
         folder: Path,
         adapters: Mapping[str, Tensors],
         threads: int,
-        say: ProgressCallback = lambda *_: None,
+        on_progress: ProgressCallback = lambda *_: None,
     ) -> None:
         """``data`` says how they are asked; ``folder`` has the base model."""
         self.tokenizer = load_tokenizer(folder)
         self.encoder = Encoder(self.tokenizer, data)
         self._learner = Learner(folder, spec.model_copy(update={"data": data}), self.encoder, threads)
         self._adapters: dict[str, Tensors | None] = {BASE: None, **adapters}
-        self._say = say
+        self._on_progress = on_progress
         self.stop_token_ids = get_stop_token_ids(
             self.tokenizer, self.encoder, self.activate(BASE).generation_config
         )
@@ -114,22 +114,24 @@ class ModelComparison:
         """Each model's losses and right answers."""
 
         def progress(done: int, total: int) -> None:
-            self._say("reading", done, total)
+            self._on_progress("reading", done, total)
 
         return self._learner.evaluate_per_example(self._adapters, examples, progress)
 
-    def generate(self, questions: Sequence[NDArray[np.int32]], max_tokens: int) -> dict[str, list[list[int]]]:
+    def generate(
+        self, prompts: Sequence[NDArray[np.int32]], max_new_tokens: int
+    ) -> dict[str, list[list[int]]]:
         """Each model's own answers, as tokens."""
-        done, total = 0, len(questions) * len(self._adapters)
+        done, total = 0, len(prompts) * len(self._adapters)
 
-        def progress(more: int) -> None:
+        def progress(delta: int) -> None:
             nonlocal done
-            done += more
-            self._say("writing", done, total)
+            done += delta
+            self._on_progress("writing", done, total)
 
         return {
             name: generate_completions(
-                self.activate(name), questions, greedy_config(max_tokens, self.stop_token_ids), progress
+                self.activate(name), prompts, greedy_config(max_new_tokens, self.stop_token_ids), progress
             )
             for name in self._adapters
         }

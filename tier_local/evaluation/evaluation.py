@@ -98,9 +98,9 @@ def evaluate(
     model_folder: Path,
     adapters: Mapping[str, Tensors],
     records: Sequence[Record] | Benchmark,
-    amounts: EvaluationLimits,
+    limits: EvaluationLimits,
     threads: int,
-    say: ProgressCallback = lambda *_: None,
+    on_progress: ProgressCallback = lambda *_: None,
 ) -> EvaluationReport:
     """Measure the base model and the adapters on the task's own kind of records, or on a medical set.
 
@@ -110,20 +110,20 @@ def evaluate(
     started = time.monotonic()
     if isinstance(records, Benchmark):
         data = _benchmark_data_spec(records, spec, model_folder)
-        models = ModelComparison(spec, data, model_folder, adapters, threads, say)
-        found = _evaluate_benchmark(models, data, _sample_evenly(records.questions, amounts.max_records))
+        models = ModelComparison(spec, data, model_folder, adapters, threads, on_progress)
+        found = _evaluate_benchmark(models, data, _sample_evenly(records.questions, limits.max_records))
     else:
-        models = ModelComparison(spec, spec.data, model_folder, adapters, threads, say)
-        found = _evaluate_records(models, spec.data, _sample_evenly(records, amounts.max_records), amounts)
+        models = ModelComparison(spec, spec.data, model_folder, adapters, threads, on_progress)
+        found = _evaluate_records(models, spec.data, _sample_evenly(records, limits.max_records), limits)
     return EvaluationReport(
         task_digest=spec.digest,
         records=found.records,
         too_long=found.too_long,
-        generated=len(found.answers),
+        generated=len(found.samples),
         majority_baseline=found.majority_baseline,
         models=summarize_metrics(found.columns),
         strata=found.strata,
-        samples=tuple(_sample_evenly(found.answers, amounts.num_samples)),
+        samples=tuple(_sample_evenly(found.samples, limits.num_samples)),
         seconds=round(time.monotonic() - started, 3),
     )
 
@@ -134,7 +134,7 @@ class _Results:
     too_long: int
     columns: Sequence[MetricValues]
     majority_baseline: float | None
-    answers: Sequence[Sample]
+    samples: Sequence[Sample]
     strata: dict[str, tuple[StratumCount, ...]] = field(default_factory=dict)
 
 
@@ -142,7 +142,7 @@ def _evaluate_records(
     models: ModelComparison,
     data: ChatData | ChoicesData,
     records: Sequence[Record],
-    amounts: EvaluationLimits,
+    limits: EvaluationLimits,
 ) -> _Results:
     encoded = models.encoder.encode(records)
     strata_B = np.array([example.stratum for example in encoded.examples])
@@ -150,91 +150,93 @@ def _evaluate_records(
     counted_B = counts[strata_B] >= data.min_stratum_records
     if not counted_B.any():
         raise InvalidInputError(f"no stratum has the task's {data.min_stratum_records} records")
-    measured = models.evaluate(encoded.examples)
-    losses = {name: found.losses_nats[counted_B] for name, found in measured.items()}
+    metrics = models.evaluate(encoded.examples)
+    losses = {name: found.losses_nats[counted_B] for name, found in metrics.items()}
     columns = [MetricValues(Metric.LOSS_NATS, losses, strata_B[counted_B])]
     if isinstance(data, ChoicesData):
-        answers = _generate_labels(models, data, _sample_evenly(records, amounts.num_samples))
-        columns.append(MetricValues(Metric.ACCURACY, _correctness(measured)))
-        commonest = float(counts.max() / counts.sum())
+        samples = _generate_labels(models, data, _sample_evenly(records, limits.num_samples))
+        columns.append(MetricValues(Metric.ACCURACY, _correctness(metrics)))
+        majority = float(counts.max() / counts.sum())
         strata = {
             name: _count_by_stratum(data.labels, strata_B, found.is_correct)
-            for name, found in measured.items()
+            for name, found in metrics.items()
         }
     else:
-        answers = _generate_last_turns(
-            models, data, _sample_evenly(records, max(amounts.num_generated, amounts.num_samples))
+        samples = _generate_last_turns(
+            models, data, _sample_evenly(records, max(limits.num_generated, limits.num_samples))
         )
-        columns += _text_metrics(answers)
-        commonest, strata = None, {}
-    return _Results(len(encoded.examples), encoded.too_long, columns, commonest, answers, strata)
+        columns += _text_metrics(samples)
+        majority, strata = None, {}
+    return _Results(len(encoded.examples), encoded.too_long, columns, majority, samples, strata)
 
 
 def _count_by_stratum(
-    names: Sequence[str], strata_B: NDArray[np.int64], right_B: NDArray[np.bool_]
+    names: Sequence[str], strata_B: NDArray[np.int64], correct_B: NDArray[np.bool_]
 ) -> tuple[StratumCount, ...]:
     return tuple(
-        StratumCount(name=name, records=len(right), correct=int(right.sum()))
-        for place, name in enumerate(names)
-        if len(right := right_B[strata_B == place])
+        StratumCount(name=name, records=len(reference), correct=int(reference.sum()))
+        for index, name in enumerate(names)
+        if len(reference := correct_B[strata_B == index])
     )
 
 
 def _generate_labels(models: ModelComparison, data: ChoicesData, records: Sequence[Record]) -> list[Sample]:
     """What the models write where a label is wanted: they are not held to the labels."""
     max_tokens = max(map(len, models.encoder.label_token_ids))
-    asked = [record.messages for record in records]
+    conversations = [record.messages for record in records]
     return _generate_samples(
-        models, data, asked, [data.answers[record.stratum] for record in records], max_tokens
+        models, data, conversations, [data.samples[record.stratum] for record in records], max_tokens
     )
 
 
 def _generate_last_turns(models: ModelComparison, data: ChatData, records: Sequence[Record]) -> list[Sample]:
     """What the models write in the place of each record's last answer."""
-    right = [record.messages[-1].content.strip() for record in records]
-    lengths = [len(models.tokenizer(text, add_special_tokens=False).input_ids) for text in right]
+    reference = [record.messages[-1].content.strip() for record in records]
+    lengths = [len(models.tokenizer(text, add_special_tokens=False).input_ids) for text in reference]
     # One more for the token that ends it.
     max_tokens = min(max(lengths, default=0) + 1, data.max_tokens)
-    return _generate_samples(models, data, [record.messages[:-1] for record in records], right, max_tokens)
+    return _generate_samples(
+        models, data, [record.messages[:-1] for record in records], reference, max_tokens
+    )
 
 
 def _generate_samples(
     models: ModelComparison,
     data: ChatData | ChoicesData,
-    asked: Sequence[Sequence[Message]],
-    right: Sequence[str],
+    conversations: Sequence[Sequence[Message]],
+    reference: Sequence[str],
     max_tokens: int,
 ) -> list[Sample]:
-    questions = [models.encoder.encode_prompt(messages) for messages in asked]
-    fitting = [place for place, question in enumerate(questions) if len(question) < data.max_tokens]
-    written = models.generate([questions[place] for place in fitting], max_tokens)
+    questions = [models.encoder.encode_prompt(messages) for messages in conversations]
+    fitting = [index for index, question in enumerate(questions) if len(question) < data.max_tokens]
+    completions = models.generate([questions[index] for index in fitting], max_tokens)
     return [
         Sample(
-            prompt=asked[place][-1].content,
-            reference=right[place],
-            completions={name: models.decode(answers[row]) for name, answers in written.items()},
+            prompt=conversations[index][-1].content,
+            reference=reference[index],
+            completions={name: models.decode(samples[row]) for name, samples in completions.items()},
         )
-        for row, place in enumerate(fitting)
+        for row, index in enumerate(fitting)
     ]
 
 
-def _text_metrics(answers: Sequence[Sample]) -> list[MetricValues]:
+def _text_metrics(samples: Sequence[Sample]) -> list[MetricValues]:
     """How near the written answers are to those in the file."""
-    if not answers:
+    if not samples:
         return []
     from sacrebleu.metrics.chrf import CHRF
 
     chrf = CHRF()
     scores: dict[Metric, Callable[[str, str], float]] = {
-        Metric.EXACT_MATCH: lambda written, right: float(written == right),
-        Metric.CHRF: lambda written, right: chrf.sentence_score(written, [right]).score,
+        Metric.EXACT_MATCH: lambda completions, reference: float(completions == reference),
+        Metric.CHRF: lambda completions, reference: chrf.sentence_score(completions, [reference]).score,
     }
-    names = answers[0].completions
+    names = samples[0].completions
     return [
         MetricValues(
             metric,
             {
-                name: np.array([score(each.completions[name], each.reference) for each in answers])
+                name: np.array([score(each.completions[name], each.reference) for each in samples])
                 for name in names
             },
         )
@@ -257,65 +259,69 @@ def _evaluate_benchmark(
     models: ModelComparison, data: ChoicesData, questions: Sequence[Question]
 ) -> _Results:
     """A medical set in both ways: the likeliest answer, and the board's."""
-    asked = [(Message(role="user", content=each.prompt.rstrip()),) for each in questions]
-    by_board = [
+    conversations = [(Message(role="user", content=each.prompt.rstrip()),) for each in questions]
+    leaderboard_ids = [
         np.array(models.tokenizer(format_leaderboard_prompt(each)).input_ids, dtype=np.int32)
         for each in questions
     ]
-    most = data.max_tokens - _COMPLETION_TOKENS
+    limit = data.max_tokens - _COMPLETION_TOKENS
     fitting = [
-        place
-        for place, messages in enumerate(asked)
-        if max(len(by_board[place]), len(models.encoder.encode_prompt(messages))) <= most
+        index
+        for index, messages in enumerate(conversations)
+        if max(len(leaderboard_ids[index]), len(models.encoder.encode_prompt(messages))) <= limit
     ]
     if not fitting:
         raise InvalidInputError(
             f"every question is longer than the {data.max_tokens} tokens that the model can read"
         )
-    rights = [questions[place].label for place in fitting]
-    records = [Record(asked[place], data.labels.index(questions[place].label)) for place in fitting]
-    measured = models.evaluate(models.encoder.encode(records).examples)
-    lengths = [len(models.tokenizer(right, add_special_tokens=False).input_ids) for right in rights]
-    max_tokens = [lengths[place - place % LEADERBOARD_BATCH_SIZE] for place in range(len(rights))]
-    written = {
-        name: [models.decode(tokens[:most]) for tokens, most in zip(answers, max_tokens, strict=True)]
-        for name, answers in models.generate([by_board[place] for place in fitting], max(max_tokens)).items()
+    references = [questions[index].label for index in fitting]
+    records = [Record(conversations[index], data.labels.index(questions[index].label)) for index in fitting]
+    metrics = models.evaluate(models.encoder.encode(records).examples)
+    lengths = [
+        len(models.tokenizer(reference, add_special_tokens=False).input_ids) for reference in references
+    ]
+    max_tokens = [lengths[index - index % LEADERBOARD_BATCH_SIZE] for index in range(len(references))]
+    completions = {
+        name: [models.decode(tokens[:limit]) for tokens, limit in zip(samples, max_tokens, strict=True)]
+        for name, samples in models.generate(
+            [leaderboard_ids[index] for index in fitting], max(max_tokens)
+        ).items()
     }
-    read = {
+    leaderboard_correct = {
         name: np.array(
             [
-                parse_leaderboard_completion(text, data.labels) == right
-                for text, right in zip(texts, rights, strict=True)
+                parse_leaderboard_completion(text, data.labels) == reference
+                for text, reference in zip(texts, references, strict=True)
             ],
             dtype=np.float64,
         )
-        for name, texts in written.items()
+        for name, texts in completions.items()
     }
     return _Results(
         records=len(records),
         too_long=len(questions) - len(records),
         columns=[
-            MetricValues(Metric.ACCURACY, _correctness(measured)),
-            MetricValues(Metric.LEADERBOARD_ACCURACY, read),
+            MetricValues(Metric.ACCURACY, _correctness(metrics)),
+            MetricValues(Metric.LEADERBOARD_ACCURACY, leaderboard_correct),
         ],
-        majority_baseline=max(map(rights.count, data.labels)) / len(rights),
-        answers=[
+        majority_baseline=max(map(references.count, data.labels)) / len(references),
+        samples=[
             Sample(
-                prompt=questions[place].prompt,
-                reference=rights[row],
-                completions={name: texts[row] for name, texts in written.items()},
+                prompt=questions[index].prompt,
+                reference=references[row],
+                completions={name: texts[row] for name, texts in completions.items()},
             )
-            for row, place in enumerate(fitting)
+            for row, index in enumerate(fitting)
         ],
     )
 
 
-def _correctness(measured: Mapping[str, PerExampleMetrics]) -> dict[str, NDArray[np.float64]]:
-    return {name: found.is_correct.astype(np.float64) for name, found in measured.items()}
+def _correctness(metrics: Mapping[str, PerExampleMetrics]) -> dict[str, NDArray[np.float64]]:
+    return {name: found.is_correct.astype(np.float64) for name, found in metrics.items()}
 
 
-def _sample_evenly(items: Sequence[_Item], most: int | None) -> Sequence[_Item]:
+def _sample_evenly(items: Sequence[_Item], limit: int | None) -> Sequence[_Item]:
     """At most so many, from all over the file: many files are sorted."""
-    if most is None or most >= len(items):
+    if limit is None or limit >= len(items):
         return items
-    return [items[number * len(items) // most] for number in range(most)]
+    return [items[number * len(items) // limit] for number in range(limit)]

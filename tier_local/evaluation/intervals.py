@@ -27,22 +27,22 @@ class Interval(BaseModel):
     high: float | None
 
 
-def wilson_interval(right_B: NDArray[np.bool_]) -> Interval:
+def wilson_interval(correct_B: NDArray[np.bool_]) -> Interval:
     """How many are right, with Wilson's interval."""
-    low, high = wilson(int(right_B.sum()), len(right_B))
-    return Interval(value=float(right_B.mean()), low=low, high=high)
+    low, high = wilson(int(correct_B.sum()), len(correct_B))
+    return Interval(value=float(correct_B.mean()), low=low, high=high)
 
 
-def paired_difference_interval(more_B: NDArray[np.float64]) -> Interval:
+def paired_difference_interval(delta_B: NDArray[np.float64]) -> Interval:
     """One share less another of the same records, each 1, 0 or -1, with Bonett and Price's interval (2012).
 
     It counts one record more on either side, so that it has a width also where all records agree.
     """
-    records = len(more_B) + 2
-    middle, unlike = float(more_B.sum()) / records, (np.count_nonzero(more_B) + 2) / records
-    half_width = _NORMAL_QUANTILE_95 * float(np.sqrt((unlike - middle**2) / records))
+    records = len(delta_B) + 2
+    middle, discordant = float(delta_B.sum()) / records, (np.count_nonzero(delta_B) + 2) / records
+    half_width = _NORMAL_QUANTILE_95 * float(np.sqrt((discordant - middle**2) / records))
     low, high = max(-1.0, middle - half_width), min(1.0, middle + half_width)
-    return Interval(value=float(more_B.mean()), low=low, high=high)
+    return Interval(value=float(delta_B.mean()), low=low, high=high)
 
 
 def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
@@ -65,11 +65,11 @@ def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | 
 
 def _resample_means(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
     """The means of all resamples, some of them at a time."""
-    at_a_time = max(1, _MAX_DRAWN // len(values))
+    chunk_size = max(1, _MAX_DRAWN // len(values))
     means = [
-        values[random.randint(len(values), size=(min(at_a_time, _RESAMPLES - done), len(values)))].mean(
+        values[random.randint(len(values), size=(min(chunk_size, _RESAMPLES - done), len(values)))].mean(
             axis=1
         )
-        for done in range(0, _RESAMPLES, at_a_time)
+        for done in range(0, _RESAMPLES, chunk_size)
     ]
     return np.concatenate(means)

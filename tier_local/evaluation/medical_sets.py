@@ -82,21 +82,21 @@ def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
     """
     questions: list[Question] = []
     max_options = 0
-    for place, row in _rows(path):
+    for location, row in _rows(path):
         try:
             body, options, answer = (
                 _parse_pubmedqa(row) if which is MedicalSet.PUBMEDQA else _parse_multiple_choice(row)
             )
         except (ValueError, KeyError, TypeError):
             raise InvalidInputError(
-                f"{path} {place}: none of the forms in which {which} is published"
+                f"{path} {location}: none of the forms in which {which} is published"
             ) from None
         max_options = max(max_options, options)
         questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
     if not questions:
         raise InvalidInputError(f"{path} holds no question")
-    answers = _PUBMEDQA_LABELS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
-    return Benchmark(tuple(questions), answers)
+    labels = _PUBMEDQA_LABELS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
+    return Benchmark(tuple(questions), labels)
 
 
 def format_leaderboard_prompt(question: Question) -> str:
@@ -104,11 +104,11 @@ def format_leaderboard_prompt(question: Question) -> str:
     return f"<|im_start|>question\n{question.prompt}<|im_end|>\n<|im_start|>answer\n"
 
 
-def parse_leaderboard_completion(said: str, answers: Sequence[str]) -> str | None:
+def parse_leaderboard_completion(completion: str, labels: Sequence[str]) -> str | None:
     """The answer that the board sees in what a model said: a letter, or for PubMedQA the whole word."""
-    words = re.sub(r"[^a-z0-9]+", " ", said.lower()).strip()
-    seen = words if answers == _PUBMEDQA_LABELS else words[:1]
-    return next((answer for answer in answers if answer.lower() == seen), None)
+    words = re.sub(r"[^a-z0-9]+", " ", completion.lower()).strip()
+    seen = words if labels == _PUBMEDQA_LABELS else words[:1]
+    return next((answer for answer in labels if answer.lower() == seen), None)
 
 
 def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:

@@ -53,9 +53,9 @@ def hospital_checks(
     return found
 
 
-def _run_check(name: str, look: Callable[[], str]) -> Check:
+def _run_check(name: str, check: Callable[[], str]) -> Check:
     try:
-        return ok(name, look())
+        return ok(name, check())
     except PolicyRefusalError as error:
         return failed(name, error.detail)
     except (InnerRoundError, OSError) as error:
@@ -95,8 +95,8 @@ def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
 
 
 def _check_withdrawals(hospital: HospitalSettings) -> str:
-    with consent.open_ledger(hospital.state_folder) as book:
-        return f"{len(book.withdrawn_hashes())} records are left out"
+    with consent.open_ledger(hospital.state_folder) as ledger:
+        return f"{len(ledger.withdrawn_hashes())} records are left out"
 
 
 def _check_records(hospital: HospitalSettings, name: str) -> str:
@@ -133,9 +133,9 @@ def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
         scratch = Path(name)
         site.write(scratch / "site.json")
         (scratch / "task.json").write_bytes(spec.canonical_bytes())
-        reach = build_site_profile(site)
+        profile = build_site_profile(site)
         done = subprocess.run(
-            replace(reach, write=(*reach.write, scratch)).command(
+            replace(profile, write=(*profile.write, scratch)).command(
                 [sys.executable, "-P", "-m", "tier_local.job.dry_run", name]
             ),
             env=federation_environment(site.threads, scratch)
@@ -145,9 +145,14 @@ def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
             capture_output=True,
             check=False,
         )
-        said = scratch / "checks.jsonl"
-        found = list(map(Check.model_validate_json, said.read_bytes().splitlines() if said.exists() else ()))
+        results_file = scratch / "checks.jsonl"
+        found = list(
+            map(
+                Check.model_validate_json,
+                results_file.read_bytes().splitlines() if results_file.exists() else (),
+            )
+        )
     if done.returncode != 0:
-        last_words = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        found.append(failed("trial round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_words))
+        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+        found.append(failed("trial round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_line))
     return [ok("task", f"{spec.name}, {spec.digest}"), *found]

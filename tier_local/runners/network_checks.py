@@ -28,7 +28,7 @@ def network_checks(
 ) -> list[Check]:
     """What there is to say; nothing is raised for what is found."""
     found: list[Check] = []
-    there = names = [site.name for site in network.sites]
+    connected = names = [site.name for site in network.sites]
     try:
         if network.environment == "production" and network.admin_kit is not None:
             kit, now = Kit.load(network.admin_kit), datetime.now(UTC)
@@ -36,31 +36,31 @@ def network_checks(
             found += [check_certificate(kit, now), *server]
             if not all_pass(found) or server[0].state != "ok":
                 return found
-            there = sorted(set(list_connected_sites(kit)).intersection(names))
-            found.append(_check_connected(network, there, is_needed=spec is not None))
+            connected = sorted(set(list_connected_sites(kit)).intersection(names))
+            found.append(_check_connected(network, connected, is_needed=spec is not None))
         if spec is not None and all_pass(found):
-            found += _check_dry_run(network, there, spec, out_folder, exit_with_parent)
+            found += _check_dry_run(network, connected, spec, out_folder, exit_with_parent)
     except InnerRoundError as error:
         found.append(failed("hospitals", str(error)))
     return found
 
 
-def _check_connected(network: Network, there: Sequence[str], *, is_needed: bool) -> Check:
-    away = [site.name for site in network.sites if site.name not in there]
-    if not away:
-        return ok("hospitals", f"all are connected: {', '.join(there)}")
-    least = network.required_sites
-    return (failed if is_needed and len(there) < least else note)(
+def _check_connected(network: Network, connected: Sequence[str], *, is_needed: bool) -> Check:
+    missing = [site.name for site in network.sites if site.name not in connected]
+    if not missing:
+        return ok("hospitals", f"all are connected: {', '.join(connected)}")
+    required = network.required_sites
+    return (failed if is_needed and len(connected) < required else note)(
         "hospitals",
-        f"{len(there)} are connected, and a round needs {least}; "
-        f"at {', '.join(away)} run `collegium hospital doctor`",
+        f"{len(connected)} are connected, and a round needs {required}; "
+        f"at {', '.join(missing)} run `collegium hospital doctor`",
     )
 
 
 def _check_dry_run(
-    network: Network, there: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
+    network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
 ) -> Iterator[Check]:
-    asked = tuple(site for site in network.sites if site.name in there)
+    asked = tuple(site for site in network.sites if site.name in connected)
     now_unix_s = time.time()
     objections = run_job(
         JobRequest(
@@ -81,8 +81,8 @@ def _check_dry_run(
         )
     ).outcome.dry_run_failures
     unable = {each.site for each in objections if each.rule not in _TRANSIENT_RULES}
-    are_enough = len(there) - len(unable) >= network.required_sites
-    for site in there:
+    are_enough = len(connected) - len(unable) >= network.required_sites
+    for site in connected:
         own = [each for each in objections if each.site == site]
         if not own:
             yield ok(site, "it would train and vote: policy, base model and number of records fit the task")
@@ -94,5 +94,5 @@ def _format_objections(objections: Sequence[DryRunFailure]) -> str:
     works: dict[str, list[str]] = {}
     for each in objections:
         works.setdefault(each.message, []).append(JOB_KIND_LABELS[each.kind])
-    said = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
-    return f"{said}; `collegium hospital doctor` at {objections[0].site} says more"
+    summary = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
+    return f"{summary}; `collegium hospital doctor` at {objections[0].site} says more"

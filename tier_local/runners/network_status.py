@@ -20,14 +20,14 @@ def get_network_status(network: Network) -> NetworkStatus:
     if network.environment != "production" or network.admin_kit is None:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
-    ends = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
+    expiries = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
     ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(OSError, JobFailedError):
         # A server that was not started again after a renewal still shows its old certificate.
-        ends.append(fetch_server_validity(kit)[1])
-        there = list_connected_sites(kit)
-        ailments = {name: None if name in there else "not_connected" for name in names}
+        expiries.append(fetch_server_validity(kit)[1])
+        connected = list_connected_sites(kit)
+        ailments = {name: None if name in connected else "not_connected" for name in names}
     return NetworkStatus(
         sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in ailments.items()),
-        certificate_expires_unix_s=int(min(ends).timestamp()),
+        certificate_expires_unix_s=int(min(expiries).timestamp()),
     )

@@ -2,7 +2,7 @@
 
 ``serve`` runs NVFlare in a process tree of its own until it is asked to stop, anew if it ends. Meanwhile it
 holds a lock in the kit's folder: the operating system lets go of it however the process dies, so
-``get_running_pid`` never lies. NVFlare's processes are confined (``reach``), this one is not.
+``get_running_pid`` never lies. NVFlare's processes are confined (``profile``), this one is not.
 """
 
 import contextlib
@@ -56,9 +56,9 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     """
     _require_servable(kit)
     # Not an Event: its lock may be held by the very wait that a handler interrupts.
-    asked_to_stop: SimpleQueue[int] = SimpleQueue()
+    stop_signals: SimpleQueue[int] = SimpleQueue()
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(signal_number, lambda number, _frame: asked_to_stop.put(number))
+        signal.signal(signal_number, lambda number, _frame: stop_signals.put(number))
     with (kit.folder / _LOCK_FILE).open("a+b") as lock:
         _acquire_lock(lock, kit)
         kit.update_storage_paths()
@@ -67,15 +67,15 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         while True:
             started_s = time.monotonic()
             with ProcessTree.guard(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
-                exit_code = _run(kit, tree, watch, asked_to_stop)
+                exit_code = _run(kit, tree, watch, stop_signals)
             if exit_code is None:
                 return
-            words = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
+            message = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
             has_settled |= exit_code < 0 or time.monotonic() - started_s > _STARTUP_SECONDS
             if not has_settled:
-                raise JobFailedError(words)
-            sys.stderr.write(f"{words}; it is started again\n")
-            if _wait_for_signal(asked_to_stop, _RESTART_SECONDS):
+                raise JobFailedError(message)
+            sys.stderr.write(f"{message}; it is started again\n")
+            if _wait_for_signal(stop_signals, _RESTART_SECONDS):
                 return
 
 
@@ -83,14 +83,14 @@ def _run(
     kit: Kit,
     tree: ProcessTree,
     watch: "_CertificateWatch",
-    asked_to_stop: "SimpleQueue[int]",
+    stop_signals: "SimpleQueue[int]",
 ) -> int | None:
     """NVFlare's exit code when it ended by itself, None when this process was asked to stop."""
     command, environment = sandboxed_command(kit)
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    while not _wait_for_signal(asked_to_stop, _POLL_SECONDS):
-        watch.look(time.monotonic(), datetime.now(UTC))
+    while not _wait_for_signal(stop_signals, _POLL_SECONDS):
+        watch.check(time.monotonic(), datetime.now(UTC))
         rotate_log(kit)
         if (exit_code := process.poll()) is not None:
             return exit_code
@@ -119,13 +119,13 @@ class _CertificateWatch:
 
     def __init__(self, kit: Kit) -> None:
         self._kit = kit
-        self._next_look_s = 0.0
+        self._next_check_s = 0.0
 
-    def look(self, monotonic_s: float, now: datetime) -> None:
+    def check(self, monotonic_s: float, now: datetime) -> None:
         """Say it, if it is true and has not been said today."""
-        if monotonic_s < self._next_look_s:
+        if monotonic_s < self._next_check_s:
             return
-        self._next_look_s = monotonic_s + _DAY_SECONDS
+        self._next_check_s = monotonic_s + _DAY_SECONDS
         if (found := check_certificate(self._kit, now)).state != "ok":
             sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
 
@@ -181,11 +181,11 @@ def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     Raises:
         InvalidInputError: as ``build_command`` and ``build_environment``.
     """
-    reach = build_kit_profile(kit)
-    make_workspace(kit, reach)
+    profile = build_kit_profile(kit)
+    make_workspace(kit, profile)
     scratch = str(scratch_folder(kit))
     environment = build_environment(kit) | {"TMPDIR": scratch, "HOME": scratch}
-    return reach.command(build_command(replace(kit, folder=kit.workspace))), environment
+    return profile.command(build_command(replace(kit, folder=kit.workspace))), environment
 
 
 def build_command(kit: Kit) -> list[str]:

@@ -194,13 +194,13 @@ def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
 def _redirect_output(request: JobRequest) -> Iterator[None]:
     """What NVFlare prints in this process goes to the job's log."""
     log = os.open(request.out_folder / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    kept = os.dup(1), os.dup(2)
+    saved = os.dup(1), os.dup(2)
     os.dup2(log, 1)
     os.dup2(log, 2)
     os.close(log)
     try:
         yield
     finally:
-        for descriptor, original in zip((1, 2), kept, strict=True):
+        for descriptor, original in zip((1, 2), saved, strict=True):
             os.dup2(original, descriptor)
             os.close(original)

@@ -46,11 +46,11 @@ def scratch_folder(kit: Kit) -> Path:
     return kit.folder / "tmp"
 
 
-def make_workspace(kit: Kit, reach: Sandbox) -> None:
+def make_workspace(kit: Kit, profile: Sandbox) -> None:
     """Make what the kit's processes write in, and the workspace such that NVFlare takes it for the kit."""
     # What killed processes left.
     shutil.rmtree(scratch_folder(kit), ignore_errors=True)
-    for folder in reach.write:
+    for folder in profile.write:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     for name in _READ_BY_NVFLARE:
         if (kit.folder / name).is_dir():

@@ -46,7 +46,7 @@ _PROBE = "x"
 
 @dataclass(frozen=True, eq=False)
 class Example:
-    """A record as tokens. ``learnt`` says of each whether it is to be learnt; of a question none is."""
+    """A record as tokens. ``loss_mask`` says of each whether it is to be learnt; of a question none is."""
 
     input_ids: NDArray[np.int32]
     loss_mask: NDArray[np.bool_]
@@ -65,18 +65,18 @@ class EncodedDataset:
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
         """Without those that are not permitted, which count as too long."""
-        kept = [place for place, is_permitted in enumerate(permitted) if is_permitted]
+        kept = [index for index, is_permitted in enumerate(permitted) if is_permitted]
         return EncodedDataset(
-            examples=[self.examples[place] for place in kept],
-            records=[self.records[place] for place in kept],
-            completion_lengths=[self.completion_lengths[place] for place in kept],
+            examples=[self.examples[index] for index in kept],
+            records=[self.records[index] for index in kept],
+            completion_lengths=[self.completion_lengths[index] for index in kept],
             too_long=self.too_long + len(self.examples) - len(kept),
         )
 
 
 @dataclass(frozen=True, eq=False)
 class Batch:
-    """Token rows for one pass: ``tokens`` and ``learnt`` (B, T), ``strata`` and ``last`` positions (B)."""
+    """Token rows for one pass: ``tokens`` and ``loss_mask`` (B, T), ``strata`` and ``last`` positions (B)."""
 
     input_ids: NDArray[np.int64]
     loss_mask: NDArray[np.bool_]
@@ -87,14 +87,14 @@ class Batch:
     def collate(cls, examples: Sequence[Example]) -> Batch:
         """The examples padded to the longest of them."""
         lengths = [len(example.input_ids) for example in examples]
-        tokens_BT = np.full((len(examples), max(lengths)), PAD, dtype=np.int64)
-        learnt_BT = np.zeros(tokens_BT.shape, dtype=np.bool_)
+        input_ids_BT = np.full((len(examples), max(lengths)), PAD, dtype=np.int64)
+        loss_mask_BT = np.zeros(input_ids_BT.shape, dtype=np.bool_)
         for row, example in enumerate(examples):
-            tokens_BT[row, : len(example.input_ids)] = example.input_ids
-            learnt_BT[row, : len(example.input_ids)] = example.loss_mask
+            input_ids_BT[row, : len(example.input_ids)] = example.input_ids
+            loss_mask_BT[row, : len(example.input_ids)] = example.loss_mask
         return cls(
-            input_ids=tokens_BT,
-            loss_mask=learnt_BT,
+            input_ids=input_ids_BT,
+            loss_mask=loss_mask_BT,
             last_positions=np.array(lengths, dtype=np.int64) - 1,
             strata=np.array([example.stratum for example in examples], dtype=np.int64),
         )
@@ -129,9 +129,9 @@ def _load_processor_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> 
     if not file.is_file():
         return
     template = json.loads(file.read_bytes())["chat_template"]
-    said = [{"role": "user", "content": _SPLIT_MARKER}]
+    probe = [{"role": "user", "content": _SPLIT_MARKER}]
     # Those that want a list of parts drop a plain text without a word.
-    if _SPLIT_MARKER in tokenizer.apply_chat_template(said, chat_template=template, tokenize=False):
+    if _SPLIT_MARKER in tokenizer.apply_chat_template(probe, chat_template=template, tokenize=False):
         tokenizer.chat_template = template
 
 
@@ -175,15 +175,15 @@ class Encoder:
         )
         self._control = re.compile("|".join(map(re.escape, get_control_tokens(tokenizer))) or r"(?!)")
         first = tokenizer("").input_ids[:1]
-        self._begin = first if first == [tokenizer.bos_token_id] else []
-        if self._rendered([_message("user", "x")]) == self._rendered([_message("user", "y")]):
+        self._bos_prefix = first if first == [tokenizer.bos_token_id] else []
+        if self._render([_message("user", "x")]) == self._render([_message("user", "y")]):
             raise InvalidInputError(
                 'the base model\'s chat template leaves out texts; the task\'s data needs "template": "plain"'
             )
         self.label_token_ids: tuple[tuple[int, ...], ...] = ()
         """The tokens of each label, for a task of choices."""
         if isinstance(data, ChoicesData):
-            self.label_token_ids = self._answers(data)
+            self.label_token_ids = self._encode_labels(data)
         elif self.end_of_turn_token_id is None:
             raise InvalidInputError(
                 "no token ends an answer, so that the model would never stop; name one as eos_token in the "
@@ -212,18 +212,18 @@ class Encoder:
         for record in records:
             check_cancelled()
             try:
-                whole = self._example(record)
+                full = self._encode_record(record)
             except InvalidInputError as error:
                 if on_unusable is None:
                     raise
                 on_unusable(str(error))
                 unusable += 1
                 continue
-            example = None if whole is None else self._fitting(whole)
-            if whole is not None and example is not None:
+            example = None if full is None else self._truncate(full)
+            if full is not None and example is not None:
                 found.examples.append(example)
                 found.records.append(record)
-                found.completion_lengths.append(int(whole.loss_mask.sum()))
+                found.completion_lengths.append(int(full.loss_mask.sum()))
         if not found.examples and on_unusable is None:
             raise InvalidInputError(f"every record is longer than the task's {self._data.max_tokens} tokens")
         return replace(found, too_long=len(records) - unusable - len(found.examples))
@@ -231,24 +231,27 @@ class Encoder:
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """The tokens after which the model answers; for a task of choices the last message is the text."""
         if isinstance(self._data, ChoicesData):
-            text = self._asked(self._data, messages[-1].content)
+            text = self._render_prompt(self._data, messages[-1].content)
         else:
-            text = self._rendered(self._with_system(list(map(self._text_only, messages))), asks=True)
-        return self._tokens(text)[0]
+            text = self._render(
+                self._with_system(list(map(self._escape_control_tokens, messages))),
+                add_generation_prompt=True,
+            )
+        return self._tokenize(text)[0]
 
     @property
     def end_of_turn_token_id(self) -> int | None:
         """The token with which the template ends an answer; None where nothing does."""
-        text = self._ended(self._rendered([_message("user", _PROBE), _message("assistant", _PROBE)]))
-        last = int(self._tokens(text[: self._end_of_turn(text)])[0][-1])
+        text = self._append_eos(self._render([_message("user", _PROBE), _message("assistant", _PROBE)]))
+        last = int(self._tokenize(text[: self._end_of_turn(text)])[0][-1])
         return last if last in self._tokenizer.added_tokens_decoder else None
 
-    def _example(self, record: Record) -> Example | None:
+    def _encode_record(self, record: Record) -> Example | None:
         if isinstance(self._data, ChoicesData):
-            return self._question(self._data, record)
-        return self._conversation(record)
+            return self._encode_classification(self._data, record)
+        return self._encode_chat(record)
 
-    def _fitting(self, example: Example) -> Example | None:
+    def _truncate(self, example: Example) -> Example | None:
         """The example or its beginning, as the task wants it."""
         limit = self._data.max_tokens
         if len(example.input_ids) <= limit:
@@ -256,71 +259,71 @@ class Encoder:
         cut = Example(example.input_ids[:limit], example.loss_mask[:limit], example.stratum)
         return cut if self._data.too_long == "cut" and cut.loss_mask.any() else None
 
-    def _conversation(self, record: Record) -> Example:
+    def _encode_chat(self, record: Record) -> Example:
         """The record, with each answer learnt that the template leaves as it was when it was given."""
-        messages = self._with_system([self._text_only(message) for message in record.messages])
-        whole = self._ended(self._rendered(messages))
+        messages = self._with_system([self._escape_control_tokens(message) for message in record.messages])
+        full = self._append_eos(self._render(messages))
         spans: list[tuple[int, int]] = []
-        for place, message in enumerate(messages):
+        for index, message in enumerate(messages):
             if message["role"] != "assistant":
                 continue
-            asked = self._rendered(messages[:place], asks=True)
-            is_last = place == len(messages) - 1
-            answered = whole if is_last else self._rendered(messages[: place + 1])
-            if whole.startswith(asked) and whole.startswith(answered) and len(asked) < len(answered):
-                spans.append((len(asked), self._end_of_turn(answered)))
+            prompt = self._render(messages[:index], add_generation_prompt=True)
+            is_last = index == len(messages) - 1
+            completed = full if is_last else self._render(messages[: index + 1])
+            if full.startswith(prompt) and full.startswith(completed) and len(prompt) < len(completed):
+                spans.append((len(prompt), self._end_of_turn(completed)))
             elif is_last:
                 raise InvalidInputError(
                     "the base model's chat template changes a conversation when it is answered, so that no "
                     'part of it is the answer; the task\'s data needs "template": "plain"'
                 )
-        tokens, starts, ends = self._tokens(whole)
-        learnt = np.zeros(len(tokens), dtype=np.bool_)
+        tokens, starts, ends = self._tokenize(full)
+        loss_mask = np.zeros(len(tokens), dtype=np.bool_)
         for start, end in spans:
-            learnt |= (ends > start) & (starts < end)
-        return Example(tokens, learnt, record.stratum)
+            loss_mask |= (ends > start) & (starts < end)
+        return Example(tokens, loss_mask, record.stratum)
 
-    def _question(self, data: ChoicesData, record: Record) -> Example | None:
+    def _encode_classification(self, data: ChoicesData, record: Record) -> Example | None:
         limit = data.max_tokens - max(map(len, self.label_token_ids))
         text = record.messages[-1].content
 
-        def asked(characters: int) -> NDArray[np.int32]:
-            return self._tokens(self._asked(data, text[:characters]))[0]
+        def prompt(characters: int) -> NDArray[np.int32]:
+            return self._tokenize(self._render_prompt(data, text[:characters]))[0]
 
-        tokens = asked(len(text))
+        tokens = prompt(len(text))
         if len(tokens) > limit:
             if data.too_long == "skip":
                 return None
             # A token may be many characters, and a character many tokens: the longest beginning that fits.
-            characters = bisect_right(range(len(text)), limit, key=lambda length: len(asked(length))) - 1
+            characters = bisect_right(range(len(text)), limit, key=lambda length: len(prompt(length))) - 1
             if characters < 1:
                 return None
-            tokens = asked(characters)
+            tokens = prompt(characters)
         return Example(tokens, np.zeros(len(tokens), dtype=np.bool_), record.stratum)
 
-    def _asked(self, data: ChoicesData, text: str) -> str:
-        return self._rendered(self._question_of(data, text), asks=True)
+    def _render_prompt(self, data: ChoicesData, text: str) -> str:
+        return self._render(self._prompt_messages(data, text), add_generation_prompt=True)
 
-    def _question_of(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
+    def _prompt_messages(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
         # str.replace and not str.format: a text may hold braces.
-        asked = data.prompt.replace("{text}", text)
-        return self._with_system([self._text_only(Message(role="user", content=asked))])
+        prompt = data.prompt.replace("{text}", text)
+        return self._with_system([self._escape_control_tokens(Message(role="user", content=prompt))])
 
-    def _answers(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
+    def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
         """Each label's tokens as they follow the question, which ends the same for every record."""
-        question = self._asked(data, _PROBE)
-        before = self._tokens(question)[0].tolist()
-        answered = self._rendered([*self._question_of(data, _PROBE), _message("assistant", _PROBE)])
+        prompt_text = self._render_prompt(data, _PROBE)
+        before = self._tokenize(prompt_text)[0].tolist()
+        completed = self._render([*self._prompt_messages(data, _PROBE), _message("assistant", _PROBE)])
         # Some templates put a space before each answer; a word with its space is another token.
-        space = " " if answered.startswith(f"{question} {_PROBE}") else ""
+        space = " " if completed.startswith(f"{prompt_text} {_PROBE}") else ""
         answers = []
-        for answer in (space + answer for answer in data.answers):
-            whole = self._tokens(question + answer)[0].tolist()
-            if whole[: len(before)] == before:
-                answers.append(tuple(whole[len(before) :]))
+        for label in (space + label for label in data.answers):
+            full = self._tokenize(prompt_text + label)[0].tolist()
+            if full[: len(before)] == before:
+                answers.append(tuple(full[len(before) :]))
             else:
                 # The tokenizer would join the two; the model, which has read the question, cannot.
-                answers.append(tuple(self._tokenizer.encode(answer, add_special_tokens=False)))
+                answers.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
         if len(set(answers)) != len(answers) or () in answers:
             raise InvalidInputError(
                 "two labels of the task are the same tokens to the base model's tokenizer"
@@ -331,10 +334,10 @@ class Encoder:
                 raise InvalidInputError(
                     "a label begins another one, and the base model has no token that ends an answer"
                 )
-            answers = [(*answer, self.end_of_turn_token_id) for answer in answers]
+            answers = [(*label, self.end_of_turn_token_id) for label in answers]
         return tuple(answers)
 
-    def _text_only(self, message: Message) -> dict[str, str]:
+    def _escape_control_tokens(self, message: Message) -> dict[str, str]:
         content = self._control.sub(
             lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:],
             message.content.replace(_SPLIT_MARKER, ""),
@@ -346,32 +349,32 @@ class Encoder:
             return messages
         return [_message("system", self._data.system), *messages]
 
-    def _rendered(self, messages: list[dict[str, str]], asks: bool = False) -> str:
+    def _render(self, messages: list[dict[str, str]], add_generation_prompt: bool = False) -> str:
         if self._template is None:
             return "".join(f"{message['content']}\n" for message in messages)
         try:
-            return self._by_template(messages, asks)
+            return self._apply_template(messages, add_generation_prompt)
         except Exception as error:
             # Templates are programs of the models' makers; of what they raise, only the text is known.
             if messages[0]["role"] == "system" and len(messages) > 1:
                 # Several families have no place for a system message but the first question.
                 first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
-                return self._rendered([messages[1] | {"content": first}, *messages[2:]], asks)
+                return self._render([messages[1] | {"content": first}, *messages[2:]], add_generation_prompt)
             raise InvalidInputError(
                 f"the base model's chat template refuses the record: {type(error).__name__}"
             ) from None
 
-    def _by_template(self, messages: list[dict[str, str]], asks: bool) -> str:
+    def _apply_template(self, messages: list[dict[str, str]], add_generation_prompt: bool) -> str:
         rendered: str = self._tokenizer.apply_chat_template(
             messages,
             chat_template=self._template,
             tokenize=False,
-            add_generation_prompt=asks,
+            add_generation_prompt=add_generation_prompt,
             date_string=_DATE,
         )
         return rendered
 
-    def _ended(self, text: str) -> str:
+    def _append_eos(self, text: str) -> str:
         """The text with a token after it that ends the answer, where the template has none."""
         ends: str | None = self._tokenizer.eos_token
         if ends is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
@@ -384,17 +387,17 @@ class Encoder:
         is_ended = any(found.end() == len(bare) for found in self._control.finditer(bare))
         return len(bare) if is_ended else len(text)
 
-    def _tokens(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
+    def _tokenize(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
         """The text's tokens, and where in the text each begins and ends."""
-        tokens, starts, ends, place = [], [], [], 0
-        for piece in text.split(_SPLIT_MARKER):
-            encoding = self._tokenizer.backend_tokenizer.encode(piece, add_special_tokens=False)
+        tokens, starts, ends, index = [], [], [], 0
+        for segment in text.split(_SPLIT_MARKER):
+            encoding = self._tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
             tokens += encoding.ids
-            starts += [place + start for start, _ in encoding.offsets]
-            ends += [place + end for _, end in encoding.offsets]
-            place += len(piece) + len(_SPLIT_MARKER)
-        if self._begin and tokens[:1] != self._begin:
-            tokens, starts, ends = self._begin + tokens, [0, *starts], [0, *ends]
+            starts += [index + start for start, _ in encoding.offsets]
+            ends += [index + end for _, end in encoding.offsets]
+            index += len(segment) + len(_SPLIT_MARKER)
+        if self._bos_prefix and tokens[:1] != self._bos_prefix:
+            tokens, starts, ends = self._bos_prefix + tokens, [0, *starts], [0, *ends]
         return np.array(tokens, dtype=np.int32), np.array(starts), np.array(ends)
 
 
@@ -411,14 +414,14 @@ def batches_by_length(
     ``group`` examples are of one record and stay neighbours: they begin alike.
     """
     lengths = np.array([len(example.input_ids) for example in examples]).reshape(-1, group).max(axis=1)
-    places: list[int] = []
+    indices: list[int] = []
     longest = 0
     for record in np.argsort(lengths, kind="stable"):
         longest = int(lengths[record])
-        for place in range(record * group, (record + 1) * group):
-            if places and (len(places) + 1) * longest > batch_tokens:
-                yield places, Batch.collate([examples[each] for each in places])
-                places = []
-            places.append(place)
-    if places:
-        yield places, Batch.collate([examples[each] for each in places])
+        for index in range(record * group, (record + 1) * group):
+            if indices and (len(indices) + 1) * longest > batch_tokens:
+                yield indices, Batch.collate([examples[each] for each in indices])
+                indices = []
+            indices.append(index)
+    if indices:
+        yield indices, Batch.collate([examples[each] for each in indices])

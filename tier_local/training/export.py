@@ -115,11 +115,11 @@ def _build_inference_config(
     encoder = Encoder(tokenizer, spec.data)
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, spec.data)
     generation = copy.deepcopy(published)
-    ends = get_stop_token_ids(tokenizer, encoder, published)
+    stop_token_ids = get_stop_token_ids(tokenizer, encoder, published)
     # To transformers an empty list is an error. A label needs no end.
-    generation.eos_token_id = ends or None
+    generation.eos_token_id = stop_token_ids or None
     generation.pad_token_id = next(
-        (token for token in (tokenizer.pad_token_id, *ends) if token is not None), None
+        (token for token in (tokenizer.pad_token_id, *stop_token_ids) if token is not None), None
     )
     generation.max_length = None
     # A label is learnt without a token that ends it.
@@ -147,15 +147,15 @@ def _build_chat_template(
         if data.template == "model"
         else "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
     )
-    asked = tokenizer.apply_chat_template(
+    prompt_ids = tokenizer.apply_chat_template(
         [{"role": "user", "content": _PROBE}],
         chat_template=template,
         add_generation_prompt=True,
         return_dict=False,
     )
-    begins = int(encoder.encode_prompt([Message(role="user", content=_PROBE)])[0])
+    first_token = int(encoder.encode_prompt([Message(role="user", content=_PROBE)])[0])
     # Tools add no beginning to what a template gives; our training does where the tokenizer wants one.
-    is_missing = begins == tokenizer.bos_token_id and asked[:1] != [begins]
+    is_missing = first_token == tokenizer.bos_token_id and prompt_ids[:1] != [first_token]
     return "{{ bos_token }}" + template if is_missing else template
 
 

@@ -74,7 +74,7 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     disable_progress_bar()
     config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     model: PreTrainedModel
-    model, found = getattr(transformers, resolve_auto_class(config)).from_pretrained(
+    model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(
         folder,
         local_files_only=True,
         trust_remote_code=False,
@@ -84,10 +84,12 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
         ignore_mismatched_sizes=True,
         **options,
     )
-    if found["missing_keys"]:
-        raise JobFailedError(f"the base model in {folder} lacks the tensor {min(found['missing_keys'])}")
-    if found["mismatched_keys"]:
-        name = min(found["mismatched_keys"])[0]
+    if loading_info["missing_keys"]:
+        raise JobFailedError(
+            f"the base model in {folder} lacks the tensor {min(loading_info['missing_keys'])}"
+        )
+    if loading_info["mismatched_keys"]:
+        name = min(loading_info["mismatched_keys"])[0]
         raise JobFailedError(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
     model.requires_grad_(False)
     model.eval()
@@ -102,41 +104,41 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
 class LanguageModel:
     """A model whose forward pass is split behind its decoder.
 
-    ``outer`` is what is called with tokens: the model itself, or PEFT's wrapping of it.
+    ``module`` is what is called with tokens: the model itself, or PEFT's wrapping of it.
     """
 
-    def __init__(self, model: PreTrainedModel, outer: nn.Module | None = None) -> None:
+    def __init__(self, model: PreTrainedModel, module: nn.Module | None = None) -> None:
         self._model = model
-        self._outer = model if outer is None else outer
+        self._module = model if module is None else module
         self._decoder = model.get_decoder()
         if self._decoder is model:
             # Llama 4 looks for it by another name than it has.
             self._decoder = getattr(model, "model", model)
         if self._decoder is model:
             raise InvalidInputError(f"a {model.config.model_type} has no decoder apart from its output layer")
-        self._answer_type: type[Any] | None = None
+        self._output_type: type[Any] | None = None
         self._max_packed_tokens = 0
 
     def enable_packing(self) -> None:
         """From now on read rows that begin alike as one, if this model can."""
-        if packing.supports_packing(self._read, self._model.device, self._model.dtype):
+        if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
-    def hidden_states(self, tokens_BT: Tensor) -> Tensor:
+    def hidden_states(self, input_ids_BT: Tensor) -> Tensor:
         """The decoder's last hidden states, ``(B, T, H)``; behind a row's end (tokens below 0), any."""
-        width = self._model.config.get_text_config().hidden_size
-        packed = packing.PackedBatch.of(tokens_BT, width, self._max_packed_tokens)
+        hidden_size = self._model.config.get_text_config().hidden_size
+        packed = packing.PackedBatch.of(input_ids_BT, hidden_size, self._max_packed_tokens)
         if packed is None:
-            return self._read(input_ids=tokens_BT.clamp(min=0))
-        return packed.unpacked(self._read(**packed.inputs(self._model.dtype)))
+            return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))
+        return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))
 
-    def _read(self, **inputs: Tensor) -> Tensor:
+    def _run_decoder(self, **inputs: Tensor) -> Tensor:
         hook = self._decoder.register_forward_hook(_stop)
         try:
-            self._outer(**inputs, use_cache=False)
+            self._module(**inputs, use_cache=False)
         except _DecoderFinished as end:
-            self._answer_type = type(end.answer)
-            hidden_BTH: Tensor = end.answer.last_hidden_state
+            self._output_type = type(end.output)
+            hidden_BTH: Tensor = end.output.last_hidden_state
             # Learnt embeddings in front of a record (prompt tuning) are no tokens of it.
             return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
         finally:
@@ -145,17 +147,17 @@ class LanguageModel:
 
     def logits(self, hidden_NH: Tensor) -> Tensor:
         """What the model says at these positions, ``(N, V)``, scaled and capped as the model does it."""
-        assert self._answer_type is not None, "hidden comes first"
-        with self._decoder_that_answers(self._answer_type(last_hidden_state=hidden_NH.unsqueeze(0))):
+        assert self._output_type is not None, "hidden comes first"
+        with self._stub_decoder(self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))):
             # The decoder does not look at the token; the model asks for one.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
             logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
         return logits_NV
 
     @contextmanager
-    def _decoder_that_answers(self, answer: object) -> Iterator[None]:
+    def _stub_decoder(self, output: object) -> Iterator[None]:
         # An attribute of the instance goes before the method of its class, for as long as it is there.
-        self._decoder.forward = lambda *_args, **_options: answer
+        self._decoder.forward = lambda *_args, **_options: output
         try:
             yield
         finally:
@@ -165,13 +167,13 @@ class LanguageModel:
 class _DecoderFinished(Exception):
     """No error: carries the decoder's answer out of the forward pass, so that no logits are made."""
 
-    def __init__(self, answer: Any) -> None:
+    def __init__(self, output: Any) -> None:
         super().__init__()
-        self.answer = answer
+        self.output = output
 
 
-def _stop(_decoder: nn.Module, _args: tuple[Any, ...], answer: object) -> None:
-    raise _DecoderFinished(answer)
+def _stop(_decoder: nn.Module, _args: tuple[Any, ...], output: object) -> None:
+    raise _DecoderFinished(output)
 
 
 def _nf4_config() -> object:

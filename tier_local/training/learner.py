@@ -110,10 +110,10 @@ class Learner:
         optimizer = torch.optim.AdamW(
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
-        rows = [self._objective.to_learn(example) for example in examples]
+        rows = [self._objective.training_row(example) for example in examples]
         batches = infinite_batches(rows, training.batch_size, seed)
         losses: list[float] = []
-        ends = max(1, training.steps // 4)
+        quarter = max(1, training.steps // 4)
         first_rows: set[Example] = set()
         last_rows: set[Example] = set()
         trained_tokens = dropped = 0
@@ -124,19 +124,19 @@ class Learner:
             for group in optimizer.param_groups:
                 group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
             optimizer.zero_grad(set_to_none=True)
-            batch, keep_going = next(batches), partial(progress, step, training.steps)
-            tokens = len(self._objective.picked(Batch.collate(batch)).targets)
-            losses_B = self._add_gradients(batch, tokens, keep_going)
+            batch, check_cancelled = next(batches), partial(progress, step, training.steps)
+            tokens = len(self._objective.target_positions(Batch.collate(batch)).targets)
+            losses_B = self._add_gradients(batch, tokens, check_cancelled)
             if _has_diverged(parameters):
-                losses_B = self._recompute_without_diverging(batch, tokens, keep_going)
+                losses_B = self._recompute_without_diverging(batch, tokens, check_cancelled)
                 dropped += int(np.isnan(losses_B).sum())
             torch.nn.utils.clip_grad_norm_(parameters, training.max_grad_norm)
             optimizer.step()
             losses.append(float(clip_losses(losses_B).mean()))
             trained_tokens += tokens
-            if step < ends:
+            if step < quarter:
                 first_rows.update(batch)
-            if step >= training.steps - ends:
+            if step >= training.steps - quarter:
                 last_rows.update(batch)
             progress(step + 1, training.steps)
         self._adapter.module.eval()
@@ -145,8 +145,8 @@ class Learner:
         optimizer.state.clear()
         return TrainedAdapter(
             tensors=self._adapter.extract(),
-            first_loss_nats=float(np.mean(losses[:ends])),
-            last_loss_nats=float(np.mean(losses[-ends:])),
+            first_loss_nats=float(np.mean(losses[:quarter])),
+            last_loss_nats=float(np.mean(losses[-quarter:])),
             trained_tokens=trained_tokens,
             records_per_loss=min(len(first_rows), len(last_rows)),
             dropped_examples=dropped,
@@ -170,17 +170,17 @@ class Learner:
         strata_B = np.array([example.stratum for example in examples])
         is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
         sums = {}
-        for name, found in self.evaluate_per_example(adapters, examples, progress).items():
-            losses_B = found.losses_nats.copy()
+        for name, metrics in self.evaluate_per_example(adapters, examples, progress).items():
+            losses_B = metrics.losses_nats.copy()
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
             if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
-                again = self.evaluate_per_example(
+                retried = self.evaluate_per_example(
                     {name: adapters[name]},
                     [examples[index] for index in suspects],
                     lambda *_: progress(len(examples), len(examples)),
                     separately=True,
                 )
-                losses_B[suspects] = again[name].losses_nats
+                losses_B[suspects] = retried[name].losses_nats
             sums[name] = StratumSums.from_losses(
                 losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data))
             )
@@ -198,39 +198,43 @@ class Learner:
 
         With ``separately``, no two examples share a batch.
         """
-        rows = [row for example in examples for row in self._objective.to_measure(example)]
-        rows_of_record = len(rows) // len(examples)
-        found = {name: _MetricAccumulator(len(rows)) for name in adapters}
+        rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
+        rows_per_example = len(rows) // len(examples)
+        metrics = {name: _MetricAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
         with torch.inference_mode():
             shared = self._shared_blocks(rows) if len(adapters) > 1 else None
             # Where they share nothing, each adapter is put in once and not for every batch.
             groups = [[name] for name in adapters] if shared is None else [list(adapters)]
-            part = rows_of_record if separately else len(rows)
+            part = rows_per_example if separately else len(rows)
             batches = (
-                ([start + place for place in places], batch)
+                ([start + index for index in places], batch)
                 for start in range(0, len(rows), part)
                 for places, batch in batches_by_length(
-                    rows[start : start + part], _EVAL_BATCH_TOKENS, rows_of_record
+                    rows[start : start + part], _EVAL_BATCH_TOKENS, rows_per_example
                 )
             )
             for group, (places, batch) in product(groups, batches):
-                tokens_BT = self._tokens(batch)
-                below = None if shared is None else shared.below(tokens_BT)
+                input_ids_BT = self._input_ids(batch)
+                below = None if shared is None else shared.below(input_ids_BT)
                 for name in group:
                     if name != loaded:
                         self._adapter.load(adapters[name])
                         loaded = name
                     hidden_BTH = (
-                        self._model.hidden_states(tokens_BT)
+                        self._model.hidden_states(input_ids_BT)
                         if shared is None or below is None
-                        else shared.above(tokens_BT, below)
+                        else shared.forward_upper(input_ids_BT, below)
                     )
-                    self._note(found[name], places, hidden_BTH, self._objective.picked(batch))
+                    self._accumulate(
+                        metrics[name], places, hidden_BTH, self._objective.target_positions(batch)
+                    )
                 done += len(places) * len(group)
                 progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
         strata = np.array([example.stratum for example in examples])
-        return {name: of_rows.of_records(rows_of_record, strata) for name, of_rows in found.items()}
+        return {
+            name: accumulator.per_example(rows_per_example, strata) for name, accumulator in metrics.items()
+        }
 
     def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:
         """The model with this adapter in it, or alone, for what needs more than losses: writing answers."""
@@ -238,33 +242,38 @@ class Learner:
         return self._adapter.module
 
     def _add_gradients(
-        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+        self, examples: Sequence[Example], step_tokens: int, check_cancelled: Callable[[], None]
     ) -> NDArray[np.float64]:
         """Add the examples' gradients, and return each example's mean loss per answer token.
 
         Each of the step's ``step_tokens`` answer tokens counts the same, in whichever part of the batch it is
-        computed. ``keep_going`` is called before each part: a task may ask for batches that take hours.
+        computed. ``check_cancelled`` is called before each part: a task may ask for batches that take hours.
         """
-        at_a_time = self._spec.training.micro_batch_size or len(examples)
+        micro_batch_size = self._spec.training.micro_batch_size or len(examples)
         losses = []
-        for start in range(0, len(examples), at_a_time):
-            keep_going()
-            batch = Batch.collate(examples[start : start + at_a_time])
-            picked = self._objective.picked(batch)
-            hidden_NH = _gather(self._model.hidden_states(self._tokens(batch)), picked)
+        for start in range(0, len(examples), micro_batch_size):
+            check_cancelled()
+            batch = Batch.collate(examples[start : start + micro_batch_size])
+            target_positions = self._objective.target_positions(batch)
+            hidden_NH = _gather(self._model.hidden_states(self._input_ids(batch)), target_positions)
             # The output layer's gradients are made piece by piece, and come together in these.
             leaf_NH = hidden_NH.detach().requires_grad_()
             token_losses = []
-            for piece_NH, of_piece_N in _chunks(leaf_NH, self._targets(picked)):
-                losses_N = per_position_loss(self._objective.scores(self._model.logits(piece_NH)), of_piece_N)
+            for chunk_NH, chunk_targets_N in _chunks(leaf_NH, self._targets(target_positions)):
+                losses_N = per_position_loss(
+                    self._objective.select_logits(self._model.logits(chunk_NH)), chunk_targets_N
+                )
                 (losses_N.sum() / step_tokens).backward()  # type: ignore[no-untyped-call]
                 token_losses.append(losses_N.detach().double().cpu().numpy())
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
-            losses.append(np.bincount(picked.rows, np.concatenate(token_losses)) / np.bincount(picked.rows))
+            losses.append(
+                np.bincount(target_positions.rows, np.concatenate(token_losses))
+                / np.bincount(target_positions.rows)
+            )
         return np.concatenate(losses)
 
     def _recompute_without_diverging(
-        self, examples: Sequence[Example], step_tokens: int, keep_going: Callable[[], None]
+        self, examples: Sequence[Example], step_tokens: int, check_cancelled: Callable[[], None]
     ) -> NDArray[np.float64]:
         """Recompute the gradients without the diverging examples; return each loss, NaN if it diverged."""
         parameters = list(self._adapter.parameters.values())
@@ -273,7 +282,7 @@ class Learner:
         for index, example in enumerate(examples):
             for parameter in parameters:
                 parameter.grad = None
-            (loss,) = self._add_gradients([example], step_tokens, keep_going)
+            (loss,) = self._add_gradients([example], step_tokens, check_cancelled)
             if _has_diverged(parameters):
                 continue
             losses_B[index] = loss
@@ -289,24 +298,28 @@ class Learner:
         if self._adapter.first_block == 0:
             return None
         shared = SharedBlocks(self._model, self._blocks, self._adapter.first_block)
-        return shared if shared.holds_for(self._tokens(Batch.collate(rows[:2]))) else None
+        return shared if shared.is_exact_for(self._input_ids(Batch.collate(rows[:2]))) else None
 
-    def _note(
-        self, found: _MetricAccumulator, places: Sequence[int], hidden_BTH: Tensor, picked: TargetPositions
+    def _accumulate(
+        self,
+        metrics: _MetricAccumulator,
+        places: Sequence[int],
+        hidden_BTH: Tensor,
+        target_positions: TargetPositions,
     ) -> None:
-        hidden_NH = _gather(hidden_BTH, picked)
-        losses, right = [], []
-        for piece_NH, of_piece_N in _chunks(hidden_NH, self._targets(picked)):
-            scores_N = self._objective.scores(self._model.logits(piece_NH))
-            losses.append(per_position_loss(scores_N, of_piece_N).double().cpu().numpy())
-            right.append((scores_N.argmax(dim=1) == of_piece_N).cpu().numpy())
-        found.add(np.array(places)[picked.rows], np.concatenate(losses), np.concatenate(right))
+        hidden_NH = _gather(hidden_BTH, target_positions)
+        losses, correct = [], []
+        for chunk_NH, chunk_targets_N in _chunks(hidden_NH, self._targets(target_positions)):
+            scores_N = self._objective.select_logits(self._model.logits(chunk_NH))
+            losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
+            correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
+        metrics.add(np.array(places)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
 
-    def _tokens(self, batch: Batch) -> Tensor:
+    def _input_ids(self, batch: Batch) -> Tensor:
         return torch.from_numpy(batch.input_ids).to(self._device)
 
-    def _targets(self, picked: TargetPositions) -> Tensor:
-        return torch.from_numpy(picked.targets).to(self._device)
+    def _targets(self, target_positions: TargetPositions) -> Tensor:
+        return torch.from_numpy(target_positions.targets).to(self._device)
 
 
 class _MetricAccumulator:
@@ -314,27 +327,27 @@ class _MetricAccumulator:
 
     def __init__(self, rows: int) -> None:
         self._nats = np.zeros(rows)
-        self._tokens = np.zeros(rows, dtype=np.int64)
-        self._right = np.zeros(rows, dtype=np.int64)
+        self._input_ids = np.zeros(rows, dtype=np.int64)
+        self._correct = np.zeros(rows, dtype=np.int64)
 
     def add(
-        self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64], right_N: NDArray[np.bool_]
+        self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64], correct_N: NDArray[np.bool_]
     ) -> None:
         np.add.at(self._nats, rows_N, losses_N)
-        np.add.at(self._tokens, rows_N, 1)
-        np.add.at(self._right, rows_N, right_N)
+        np.add.at(self._input_ids, rows_N, 1)
+        np.add.at(self._correct, rows_N, correct_N)
 
-    def of_records(self, rows_of_record: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
+    def per_example(self, rows_per_example: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
         """Rows put together to records; a label is its stratum's number."""
-        if rows_of_record == 1:
-            losses, right = self._nats / self._tokens, self._right == self._tokens
+        if rows_per_example == 1:
+            losses, correct = self._nats / self._input_ids, self._correct == self._input_ids
         else:
-            scores_BS = -self._nats.reshape(-1, rows_of_record)
+            scores_BS = -self._nats.reshape(-1, rows_per_example)
             best_B1 = scores_BS.max(axis=1, keepdims=True)
             total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
             losses = total_B - scores_BS[np.arange(len(strata)), strata]
-            right = scores_BS.argmax(axis=1) == strata
-        return PerExampleMetrics(losses, right)
+            correct = scores_BS.argmax(axis=1) == strata
+        return PerExampleMetrics(losses, correct)
 
 
 def learning_rate(training: Training, step: int) -> float:
@@ -345,9 +358,9 @@ def learning_rate(training: Training, step: int) -> float:
     if schedule.rounds is None:
         return training.learning_rate
     last = schedule.rounds * training.steps
-    way = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
-    share = (1 + np.cos(np.pi * way)) / 2 if schedule.shape == "cosine" else 1 - way
-    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * share))
+    fraction = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
+    decay = (1 + np.cos(np.pi * fraction)) / 2 if schedule.shape == "cosine" else 1 - fraction
+    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay))
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
@@ -362,16 +375,16 @@ def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) ->
     examples than ``batch_size`` make smaller batches.
     """
     order = random.Random(seed)
-    waiting: list[Example] = []
+    pending: list[Example] = []
     batch_size = min(batch_size, len(examples))
     # A pool within one pass: sorted by length, the copies of an example would share a batch.
-    pool_records = batch_size * min(_LENGTH_POOL_BATCHES, len(examples) // batch_size)
+    pool_size = batch_size * min(_LENGTH_POOL_BATCHES, len(examples) // batch_size)
     while True:
-        while len(waiting) < pool_records:
-            waiting += order.sample(examples, len(examples))
-        pool = sorted(waiting[:pool_records], key=lambda example: len(example.input_ids))
-        waiting = waiting[pool_records:]
-        starts = range(0, pool_records, batch_size)
+        while len(pending) < pool_size:
+            pending += order.sample(examples, len(examples))
+        pool = sorted(pending[:pool_size], key=lambda example: len(example.input_ids))
+        pending = pending[pool_size:]
+        starts = range(0, pool_size, batch_size)
         for start in order.sample(starts, len(starts)):
             yield pool[start : start + batch_size]
 
@@ -382,9 +395,9 @@ def _has_diverged(parameters: Sequence[Tensor]) -> bool:
     return not float(norm) <= _MAX_GRADIENT_NORM
 
 
-def _gather(hidden_BTH: Tensor, picked: TargetPositions) -> Tensor:
-    rows = torch.from_numpy(picked.rows).to(hidden_BTH.device)
-    places = torch.from_numpy(picked.places).to(hidden_BTH.device)
+def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
+    rows = torch.from_numpy(target_positions.rows).to(hidden_BTH.device)
+    places = torch.from_numpy(target_positions.places).to(hidden_BTH.device)
     return hidden_BTH[rows, places]
 
 

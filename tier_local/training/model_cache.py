@@ -88,16 +88,16 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         InvalidInputError: there is no usable model; the message says what is wrong with it.
     """
     # Before the lock, which a cache that can only be read does not give.
-    if folder is None and (before := _cached_digest(source, cache)) is not None:
-        return before
+    if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
+        return cached_digest
     with _lock(cache):
-        known, before = known_sources(cache), _cached_digest(source, cache)
-        if folder is None and before is not None:
-            return before
+        known, cached_digest = known_sources(cache), _cached_digest(source, cache)
+        if folder is None and cached_digest is not None:
+            return cached_digest
         digest = _add_atomically(lambda target: fetch(source, folder, target), cache)
         # The cache may have had this folder already, from another source.
         _require_unchanged(source, digest, cache)
-        if before not in (None, digest):
+        if cached_digest not in (None, digest):
             # A draft knows its model by this name only, and would go on with the other one.
             raise InvalidInputError(
                 f"{source} is another model in {cache} already; take this one under a name of its own: "
@@ -139,8 +139,8 @@ def parse_model_name(text: str, cache: Path) -> Source:
     """
     name = text.removeprefix("hub:")
     if name != text and "@" not in name:
-        kept = [source for source in known_sources(cache) if source.startswith(f"{text}@")]
-        return parse_source(kept[-1]) if kept else resolve_latest_revision(name)
+        cached = [source for source in known_sources(cache) if source.startswith(f"{text}@")]
+        return parse_source(cached[-1]) if cached else resolve_latest_revision(name)
     try:
         return parse_source(text)
     except ValueError as error:
@@ -178,18 +178,18 @@ def _require_unchanged(source: Source, digest: str, cache: Path) -> None:
     )
 
 
-def _add_atomically(make: Callable[[Path], None], cache: Path) -> str:
-    unfinished = cache / f".{secrets.token_hex(4)}"
-    unfinished.mkdir()
+def _add_atomically(populate: Callable[[Path], None], cache: Path) -> str:
+    staging = cache / f".{secrets.token_hex(4)}"
+    staging.mkdir()
     try:
-        make(unfinished)
-        digest = compute_model_digest(unfinished)
+        populate(staging)
+        digest = compute_model_digest(staging)
         if not model_path(digest, cache).is_dir():
-            require_usable(unfinished)
-            os.rename(unfinished, model_path(digest, cache))
+            require_usable(staging)
+            os.rename(staging, model_path(digest, cache))
         return digest
     finally:
-        shutil.rmtree(unfinished, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
 
 
 def _add_command(source: Source, cache: Path) -> str:

@@ -20,9 +20,11 @@ class ModelCard:
     is_merged: bool
     loader: AutoClassName
 
-    def text(self, takes_system: bool) -> str:
-        """The file; ``takes_system``: the chat template has a place for a system message."""
-        return f"{self._front_matter()}\n{self._facts()}\n{self._use(takes_system)}\n{_LIMITATIONS}"
+    def text(self, supports_system_role: bool) -> str:
+        """The file; ``supports_system_role``: the chat template has a place for a system message."""
+        return (
+            f"{self._front_matter()}\n{self._summary()}\n{self._usage(supports_system_role)}\n{_LIMITATIONS}"
+        )
 
     def _front_matter(self) -> str:
         library = "transformers" if self.is_merged else "peft"
@@ -37,7 +39,7 @@ class ModelCard:
         tags = ["federated-learning", "collegium", self.spec.adapter.method]
         return "\n".join(["---", *lines, "tags:", *(f"- {tag}" for tag in tags), "---"])
 
-    def _facts(self) -> str:
+    def _summary(self) -> str:
         spec = self.spec
         rounds = "" if self.rounds is None else f" in {self.rounds} rounds"
         source = str(spec.base_model.source)
@@ -54,7 +56,7 @@ class ModelCard:
             f"hospital.\n\n| | |\n|---|---|\n{table}\n"
         )
 
-    def _loading(self) -> tuple[str, str]:
+    def _loading_code(self) -> tuple[str, str]:
         """The imports, and the lines that load the model, as Python."""
         imports = f"from transformers import {self.loader}, AutoTokenizer, GenerationConfig"
         if self.is_merged:
@@ -72,9 +74,9 @@ class ModelCard:
             "model = PeftModel.from_pretrained(base, folder)",
         )
 
-    def _use(self, takes_system: bool) -> str:
-        imports, loads = self._loading()
-        question, messages = self._question(takes_system)
+    def _usage(self, supports_system_role: bool) -> str:
+        imports, loads = self._loading_code()
+        note, messages = self._prompt_example(supports_system_role)
         return f"""## Use
 
 ```python
@@ -94,10 +96,10 @@ written = model.generate(**asked, generation_config=how)
 print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_tokens=True))
 ```
 
-{question}The generation configuration holds the tokens that end an answer. Give it to the tool that you use.
+{note}The generation configuration holds the tokens that end an answer. Give it to the tool that you use.
 """
 
-    def _question(self, takes_system: bool) -> tuple[str, str]:
+    def _prompt_example(self, supports_system_role: bool) -> tuple[str, str]:
         """A sentence about what is asked, and the messages as Python."""
         data, sentence, content = self.spec.data, "", "text"
         if isinstance(data, ChoicesData):
@@ -107,7 +109,7 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
                 content = f"{data.prompt!r}.replace('{{text}}', text)"
         if data.system is None:
             return sentence, f'[{{"role": "user", "content": {content}}}]'
-        if takes_system:
+        if supports_system_role:
             system = f'{{"role": "system", "content": {data.system!r}}}'
             return sentence, f'[{system}, {{"role": "user", "content": {content}}}]'
         return sentence, f'[{{"role": "user", "content": {data.system + chr(10) * 2!r} + {content}}}]'

@@ -81,7 +81,7 @@ def compute_model_digest(folder: Path) -> str:
         InvalidInputError: as ``list_model_files``; an entry is no readable file; or a setting points outside the digest.
     """
     _require_self_contained(folder, list_model_files(folder))
-    remembered = _load_hash_cache(folder)
+    cached = _load_hash_cache(folder)
     digests: dict[str, str] = {}
     checked: dict[str, _CachedHash] = {}
     for path in sorted(folder.iterdir()):
@@ -93,7 +93,7 @@ def compute_model_digest(folder: Path) -> str:
             )
         try:
             stat = path.stat()
-            before = remembered.get(name)
+            before = cached.get(name)
             # Not the modification time: whoever edits or copies a file can set that back.
             state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
             if before is None or before.model_dump(exclude={"digest"}) != state:
@@ -102,7 +102,7 @@ def compute_model_digest(folder: Path) -> str:
             raise InvalidInputError(f"cannot read {path} of the base model: {error.strerror}") from error
         checked[name] = before
         digests[name] = before.digest
-    if checked != remembered:
+    if checked != cached:
         _save_hash_cache(folder, checked)
     return sha256_digest(rfc8785.dumps(dict(digests)))
 
@@ -117,10 +117,10 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
     """
     folder = source.resolve()
     # A hub's cache has the files of a repository beside its snapshots, which are links to them.
-    own = folder.parent.parent if folder.parent.name == "snapshots" else folder
+    root = folder.parent.parent if folder.parent.name == "snapshots" else folder
     for name in list_model_files(source):
         file = (source / name).resolve()
-        if not file.is_relative_to(own):
+        if not file.is_relative_to(root):
             raise InvalidInputError(f"{source / name} is a link out of the folder; put the file itself there")
         try:
             with file.open("rb") as opened:
@@ -129,7 +129,7 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
             put(file, target / name)
         except OSError as error:
             raise InvalidInputError(f"cannot copy {source / name}: {error.strerror}") from error
-    copy_licences((file for file in source.iterdir() if file.resolve().is_relative_to(own)), target)
+    copy_licences((file for file in source.iterdir() if file.resolve().is_relative_to(root)), target)
 
 
 def copy_licences(files: Iterable[Path], target: Path) -> None:

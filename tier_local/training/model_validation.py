@@ -61,17 +61,17 @@ def _load_error(error: Exception) -> InvalidInputError:
 def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTokenizerFast) -> None:
     """A control token that no template writes, such as one for padding, may be missing in the model."""
     control = set(get_control_tokens(tokenizer))
-    written = {token for name, token in tokenizer.get_vocab().items() if name not in control}
+    used_ids = {token for name, token in tokenizer.get_vocab().items() if name not in control}
     if tokenizer.chat_template is not None:
-        said = [{"role": "user", "content": "x"}, {"role": "assistant", "content": "x"}]
+        probe = [{"role": "user", "content": "x"}, {"role": "assistant", "content": "x"}]
         try:
-            written |= set(tokenizer.apply_chat_template(said, return_dict=False))
+            used_ids |= set(tokenizer.apply_chat_template(probe, return_dict=False))
         except TemplateError as error:
             raise InvalidInputError(f"the model's chat template is no template: {error}") from error
-    known = len(model.get_input_embeddings().weight)
-    if max(written) >= known:
+    vocab_size = len(model.get_input_embeddings().weight)
+    if max(used_ids) >= vocab_size:
         raise InvalidInputError(
-            f"the tokenizer writes token {max(written)}, and the model has {known}; "
+            f"the tokenizer writes token {max(used_ids)}, and the model has {vocab_size}; "
             "they do not belong together"
         )
 
@@ -80,7 +80,7 @@ def _require_causal(model: PreTrainedModel, language_model: LanguageModel, token
     """No token before the last one may depend on it; then its gradient is zero to the last bit."""
     seen: list[Tensor] = []
     hook = model.get_input_embeddings().register_forward_hook(
-        lambda _embeddings, _tokens, given: seen.append(given.requires_grad_())
+        lambda _embeddings, _tokens, output: seen.append(output.requires_grad_())
     )
     try:
         hidden_1TH = language_model.hidden_states(tokens_1T)
@@ -101,9 +101,9 @@ def _require_causal(model: PreTrainedModel, language_model: LanguageModel, token
 
 def _require_separable_head(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
     with torch.no_grad():
-        whole_TV = model(input_ids=tokens_1T, use_cache=False).logits[0]
+        full_TV = model(input_ids=tokens_1T, use_cache=False).logits[0]
         split_TV = language_model.logits(language_model.hidden_states(tokens_1T)[0])
-    if (split_TV - whole_TV).float().norm() > _RELATIVE_TOLERANCE * whole_TV.float().norm():
+    if (split_TV - full_TV).float().norm() > _RELATIVE_TOLERANCE * full_TV.float().norm():
         raise InvalidInputError(
             f"what a {model.config.model_type} does behind its decoder is not known; take another model"
         )

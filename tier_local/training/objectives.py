@@ -33,46 +33,50 @@ class TargetPositions:
     """The positions of a batch that answer something: row, place in the row, and what is right there (N)."""
 
     rows: NDArray[np.int64]
-    places: NDArray[np.int64]
+    positions: NDArray[np.int64]
     targets: NDArray[np.int64]
 
 
 class Objective(Protocol):
     """What the rows of one task are asked."""
 
-    def to_learn(self, example: Example) -> Example:
+    def training_row(self, example: Example) -> Example:
         """The row that training sees of a record."""
 
-    def to_measure(self, example: Example) -> Sequence[Example]:
+    def evaluation_rows(self, example: Example) -> Sequence[Example]:
         """The rows that a measurement needs of a record: one, or one for each label."""
 
-    def picked(self, batch: Batch) -> TargetPositions:
+    def target_positions(self, batch: Batch) -> TargetPositions:
         """The positions whose logits are needed."""
 
-    def scores(self, logits_NV: Tensor) -> Tensor:
+    def select_logits(self, logits_NV: Tensor) -> Tensor:
         """The logits among which the right one is told apart, in float32 or wider."""
 
 
 class NextTokenObjective:
     """Every learnt token, over the whole vocabulary."""
 
-    def __init__(self, answers: Sequence[Sequence[int]] = ()) -> None:
-        self._answers = answers
+    def __init__(self, label_token_ids: Sequence[Sequence[int]] = ()) -> None:
+        self._label_token_ids = label_token_ids
 
-    def to_learn(self, example: Example) -> Example:
+    def training_row(self, example: Example) -> Example:
         """The record itself, or the question with its answer."""
-        return _append_completion(example, self._answers[example.stratum]) if self._answers else example
+        return (
+            _append_completion(example, self._label_token_ids[example.stratum])
+            if self._label_token_ids
+            else example
+        )
 
-    def to_measure(self, example: Example) -> Sequence[Example]:
+    def evaluation_rows(self, example: Example) -> Sequence[Example]:
         """The record itself, or the question with each answer."""
-        return [_append_completion(example, answer) for answer in self._answers] or [example]
+        return [_append_completion(example, completion) for completion in self._label_token_ids] or [example]
 
-    def picked(self, batch: Batch) -> TargetPositions:
+    def target_positions(self, batch: Batch) -> TargetPositions:
         """The positions before the learnt tokens: each position says the next token."""
-        rows, places = np.nonzero(batch.loss_mask[:, 1:])
-        return TargetPositions(rows, places, batch.input_ids[rows, places + 1])
+        rows, positions = np.nonzero(batch.loss_mask[:, 1:])
+        return TargetPositions(rows, positions, batch.input_ids[rows, positions + 1])
 
-    def scores(self, logits_NV: Tensor) -> Tensor:
+    def select_logits(self, logits_NV: Tensor) -> Tensor:
         """The whole vocabulary's."""
         return logits_NV.float()
 
@@ -80,30 +84,30 @@ class NextTokenObjective:
 class ClassificationObjective:
     """One of the labels' tokens, as the next after the question."""
 
-    def __init__(self, answers_S: Sequence[int]) -> None:
-        self._answers_S = torch.tensor(answers_S)
+    def __init__(self, label_ids_S: Sequence[int]) -> None:
+        self._label_ids_S = torch.tensor(label_ids_S)
 
-    def to_learn(self, example: Example) -> Example:
+    def training_row(self, example: Example) -> Example:
         """The question."""
         return example
 
-    def to_measure(self, example: Example) -> Sequence[Example]:
+    def evaluation_rows(self, example: Example) -> Sequence[Example]:
         """The question."""
         return [example]
 
-    def picked(self, batch: Batch) -> TargetPositions:
+    def target_positions(self, batch: Batch) -> TargetPositions:
         """Each row's last position."""
         return TargetPositions(np.arange(len(batch.last_positions)), batch.last_positions, batch.strata)
 
-    def scores(self, logits_NV: Tensor) -> Tensor:
+    def select_logits(self, logits_NV: Tensor) -> Tensor:
         """The labels' (N, S), in float64: so few sums do not depend on how a device adds up."""
-        return logits_NV[:, self._answers_S.to(logits_NV.device)].double()
+        return logits_NV[:, self._label_ids_S.to(logits_NV.device)].double()
 
 
 def build_objective(encoder: Encoder) -> Objective:
     """What the encoder's records are asked; labels of one token each are told apart in one pass."""
-    if encoder.label_token_ids and all(len(answer) == 1 for answer in encoder.label_token_ids):
-        return ClassificationObjective([answer[0] for answer in encoder.label_token_ids])
+    if encoder.label_token_ids and all(len(completion) == 1 for completion in encoder.label_token_ids):
+        return ClassificationObjective([completion[0] for completion in encoder.label_token_ids])
     return NextTokenObjective(encoder.label_token_ids)
 
 
@@ -112,8 +116,8 @@ def per_position_loss(scores_N: Tensor, targets_N: Tensor) -> Tensor:
     return functional.cross_entropy(scores_N, targets_N, reduction="none")
 
 
-def _append_completion(question: Example, answer: Sequence[int]) -> Example:
-    learnt = np.zeros(len(question.input_ids) + len(answer), dtype=np.bool_)
-    learnt[len(question.input_ids) :] = True
-    tokens = np.concatenate([question.input_ids, np.array(answer, dtype=np.int32)])
-    return Example(tokens, learnt, question.stratum)
+def _append_completion(prompt: Example, completion: Sequence[int]) -> Example:
+    loss_mask = np.zeros(len(prompt.input_ids) + len(completion), dtype=np.bool_)
+    loss_mask[len(prompt.input_ids) :] = True
+    input_ids = np.concatenate([prompt.input_ids, np.array(completion, dtype=np.int32)])
+    return Example(input_ids, loss_mask, prompt.stratum)

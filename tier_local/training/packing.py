@@ -37,18 +37,18 @@ _CONTEXT_LIMIT_KEY = re.compile(r"(window|window_size|chunk_size|positions|posit
 class PackedBatch:
     """What the packs hold: tokens and their positions in their rows (G, N), and which each may see (G, N, N).
 
-    ``where`` (B, T) says which token of all packs stands at which place of a row; behind its end, any.
+    ``source_index`` (B, T) says which token of all packs stands at which place of a row; behind its end, any.
     """
 
     tokens: Tensor
-    places: Tensor
-    sees: Tensor
-    where: Tensor
+    position_ids: Tensor
+    attends: Tensor
+    source_index: Tensor
 
     @classmethod
-    def of(cls, tokens_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
+    def of(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
         """What takes the fewest operations; None if that is each row by itself."""
-        rows_BT: NDArray[np.int64] = tokens_BT.cpu().numpy()
+        rows_BT: NDArray[np.int64] = input_ids_BT.cpu().numpy()
         count = len(rows_BT)
         # In the order of their tokens, no row has more in common with another than with a neighbour.
         order_B = np.lexsort(rows_BT.T[::-1])
@@ -74,10 +74,10 @@ class PackedBatch:
         if rows == 1:
             return None
         packing = cls._as_trees(rows_BT, shared_B, rows, pack_tokens(rows))
-        where_BT = torch.empty_like(packing.where)
-        where_BT[torch.from_numpy(order_B)] = packing.where
-        parts = (packing.tokens, packing.places, packing.sees, where_BT)
-        return cls(*(part.to(tokens_BT.device) for part in parts))
+        index_BT = torch.empty_like(packing.source_index)
+        index_BT[torch.from_numpy(order_B)] = packing.source_index
+        parts = (packing.tokens, packing.position_ids, packing.attends, index_BT)
+        return cls(*(part.to(input_ids_BT.device) for part in parts))
 
     @classmethod
     def _as_trees(
@@ -86,47 +86,47 @@ class PackedBatch:
         """``rows`` rows to a pack; each has ``shared_B`` tokens in common with the row before it."""
         count, longest = rows_BT.shape
         packs = -(-count // rows)
-        where_BT = np.zeros_like(rows_BT)
+        index_BT = np.zeros_like(rows_BT)
         # What fills a pack up sees itself: a token that sees nothing has no state.
-        sees_GNN = np.tile(np.eye(pack_tokens, dtype=np.bool_), (packs, 1, 1))
-        tokens_GN, places_GN = np.zeros((2, packs, pack_tokens), dtype=np.int64)
-        is_before_TT = np.tri(longest, dtype=np.bool_)
+        attends_GNN = np.tile(np.eye(pack_tokens, dtype=np.bool_), (packs, 1, 1))
+        tokens_GN, positions_GN = np.zeros((2, packs, pack_tokens), dtype=np.int64)
+        causal_TT = np.tri(longest, dtype=np.bool_)
         used = 0
         for row, tokens_T in enumerate(rows_BT):
             pack, is_first = row // rows, row % rows == 0
             shared, used = (0, 0) if is_first else (shared_B[row], used)
             length = int((tokens_T >= 0).sum())
-            where_T, own_T = where_BT[row, :length], np.arange(used, used + length - shared)
-            where_T[:shared], where_T[shared:] = where_BT[row - 1, :shared], own_T
-            tokens_GN[pack, own_T], places_GN[pack, own_T] = (
+            index_T, own_T = index_BT[row, :length], np.arange(used, used + length - shared)
+            index_T[:shared], index_T[shared:] = index_BT[row - 1, :shared], own_T
+            tokens_GN[pack, own_T], positions_GN[pack, own_T] = (
                 tokens_T[shared:length],
                 np.arange(shared, length),
             )
-            sees_GNN[pack][np.ix_(own_T, where_T)] = is_before_TT[shared:length, :length]
+            attends_GNN[pack][np.ix_(own_T, index_T)] = causal_TT[shared:length, :length]
             used += length - shared
-        where_BT += np.arange(count)[:, None] // rows * pack_tokens
+        index_BT += np.arange(count)[:, None] // rows * pack_tokens
         return cls(
             tokens=torch.from_numpy(tokens_GN),
-            places=torch.from_numpy(places_GN),
-            sees=torch.from_numpy(sees_GNN),
-            where=torch.from_numpy(where_BT),
+            position_ids=torch.from_numpy(positions_GN),
+            attends=torch.from_numpy(attends_GNN),
+            source_index=torch.from_numpy(index_BT),
         )
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
         """What a model of transformers is called with."""
-        mask_GNN = torch.zeros(self.sees.shape, dtype=dtype, device=self.sees.device)
+        mask_GNN = torch.zeros(self.attends.shape, dtype=dtype, device=self.attends.device)
         # Not the lowest finite number: a hostile adapter's attention scores could outweigh that, and let one
         # record change the losses of the others in its pack.
-        mask_GNN.masked_fill_(~self.sees, -torch.inf)
+        mask_GNN.masked_fill_(~self.attends, -torch.inf)
         return {
             "input_ids": self.tokens,
-            "position_ids": self.places,
+            "position_ids": self.position_ids,
             "attention_mask": mask_GNN.unsqueeze(1),
         }
 
-    def unpacked(self, hidden_GNH: Tensor) -> Tensor:
+    def unpack(self, hidden_GNH: Tensor) -> Tensor:
         """The states of the rows as if each had been read alone, ``(B, T, H)``."""
-        return hidden_GNH.flatten(0, 1)[self.where]
+        return hidden_GNH.flatten(0, 1)[self.source_index]
 
 
 def max_pack_length(config: PretrainedConfig) -> int:
@@ -134,22 +134,22 @@ def max_pack_length(config: PretrainedConfig) -> int:
 
     Families name them ``sliding_window``, ``window_size``, ``attention_chunk_size``, ``n_positions``.
     """
-    bounds = [value for name, value in vars(config).items() if value and _CONTEXT_LIMIT_KEY.search(name)]
-    return min(_MAX_TOKENS, *bounds) if bounds else 0
+    limits = [value for name, value in vars(config).items() if value and _CONTEXT_LIMIT_KEY.search(name)]
+    return min(_MAX_TOKENS, *limits) if limits else 0
 
 
-def supports_packing(read: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
-    """Whether ``read``, a model that gives hidden states, gives about the same for rows that are packed."""
+def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
+    """Whether ``forward``, a model that gives hidden states, gives about the same for rows that are packed."""
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
-    tokens_BT = torch.tensor(rows, device=device)
-    packing = PackedBatch.of(tokens_BT, hidden_size=1024, max_tokens=7)
+    input_ids_BT = torch.tensor(rows, device=device)
+    packing = PackedBatch.of(input_ids_BT, hidden_size=1024, max_tokens=7)
     assert packing is not None
     try:
         with torch.no_grad():
-            alone_BTH = read(input_ids=tokens_BT)
-            packed_BTH = packing.unpacked(read(**packing.inputs(dtype)))
+            alone_BTH = forward(input_ids=input_ids_BT)
+            packed_BTH = packing.unpack(forward(**packing.inputs(dtype)))
     except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
         # Learnt tokens in front of the rows, or a family that makes its masks itself.
         return False
-    apart = (packed_BTH - alone_BTH).float().norm() / alone_BTH.float().norm()
-    return bool(apart < _RELATIVE_TOLERANCE.get(dtype, 0.0))
+    relative_error = (packed_BTH - alone_BTH).float().norm() / alone_BTH.float().norm()
+    return bool(relative_error < _RELATIVE_TOLERANCE.get(dtype, 0.0))

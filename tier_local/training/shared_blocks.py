@@ -1,10 +1,10 @@
 """The blocks below the adapter, computed once for all the adapters that are compared.
 
 Everything below the lowest adapted block is frozen, so for one batch it gives the same hidden states
-whatever the adapter. ``below`` runs the model up to that block and keeps them; ``above`` runs the model
+whatever the adapter. ``forward_lower`` runs the model up to that block and keeps them; ``forward_upper`` runs the model
 again, with the lower blocks returning what they are given and the kept states in front of the first adapted
 block. All that a model makes for its blocks (masks, positions, what alternates from block to block) it makes
-itself, so this holds for any family; ``holds_for`` tries it.
+itself, so this holds for any family; ``is_exact_for`` tries it.
 
 Shapes: B records, T tokens, H hidden size.
 """
@@ -29,48 +29,48 @@ class SharedBlocks:
     def __init__(self, model: LanguageModel, blocks: nn.ModuleList, first_block: int) -> None:
         self._model = model
         self._lower, self._first = list(blocks[:first_block]), blocks[first_block]
-        self._gives_tuples = False
+        self._returns_tuples = False
 
-    def below(self, tokens_BT: Tensor) -> Tensor:
+    def forward_lower(self, input_ids_BT: Tensor) -> Tensor:
         """The hidden states before the first adapted block, ``(B, T, H)``."""
         with ExitStack() as hooks:
-            hooks.callback(self._lower[-1].register_forward_hook(self._see).remove)
+            hooks.callback(self._lower[-1].register_forward_hook(self._record_output_type).remove)
             hooks.callback(self._first.register_forward_pre_hook(_stop, with_kwargs=True).remove)
             try:
-                self._model.hidden_states(tokens_BT)
+                self._model.hidden_states(input_ids_BT)
             except _BlockReached as reached:
                 return reached.hidden
         raise RuntimeError("the forward pass ended without a call of the first adapted block")
 
-    def above(self, tokens_BT: Tensor, kept_BTH: Tensor) -> Tensor:
+    def forward_upper(self, input_ids_BT: Tensor, cached_BTH: Tensor) -> Tensor:
         """The last hidden states, ``(B, T, H)``, with the adapter that is loaded now."""
 
-        def put(_block: nn.Module, args: tuple[Any, ...], options: dict[str, Any]) -> tuple[Any, Any]:
+        def inject(_block: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, Any]:
             if args:
-                return (kept_BTH, *args[1:]), options
-            return args, options | {"hidden_states": kept_BTH}
+                return (cached_BTH, *args[1:]), kwargs
+            return args, kwargs | {"hidden_states": cached_BTH}
 
         with ExitStack() as changes:
             for block in self._lower:
                 changes.enter_context(_patch_forward(block, self._pass_through))
-            changes.callback(self._first.register_forward_pre_hook(put, with_kwargs=True).remove)
-            return self._model.hidden_states(tokens_BT)
+            changes.callback(self._first.register_forward_pre_hook(inject, with_kwargs=True).remove)
+            return self._model.hidden_states(input_ids_BT)
 
-    def holds_for(self, tokens_BT: Tensor) -> bool:
+    def is_exact_for(self, input_ids_BT: Tensor) -> bool:
         """Whether the two halves give the very bits of the whole, for these tokens."""
         try:
-            split = self.above(tokens_BT, self.below(tokens_BT))
+            split = self.forward_upper(input_ids_BT, self.forward_lower(input_ids_BT))
         except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
             # A family whose blocks are called in a way of their own; it is right without the split.
             return False
-        return torch.equal(split, self._model.hidden_states(tokens_BT))
+        return torch.equal(split, self._model.hidden_states(input_ids_BT))
 
-    def _see(self, _block: nn.Module, _args: tuple[Any, ...], given: object) -> None:
-        self._gives_tuples = isinstance(given, tuple)
+    def _record_output_type(self, _block: nn.Module, _args: tuple[Any, ...], output: object) -> None:
+        self._returns_tuples = isinstance(output, tuple)
 
-    def _pass_through(self, *args: Any, **options: Any) -> object:
-        hidden = _hidden_states_argument(args, options)
-        return (hidden, None) if self._gives_tuples else hidden
+    def _pass_through(self, *args: Any, **kwargs: Any) -> object:
+        hidden = _hidden_states_argument(args, kwargs)
+        return (hidden, None) if self._returns_tuples else hidden
 
 
 @contextmanager
@@ -90,10 +90,10 @@ class _BlockReached(Exception):
         self.hidden = hidden
 
 
-def _stop(_block: nn.Module, args: tuple[Any, ...], options: dict[str, Any]) -> None:
-    raise _BlockReached(_hidden_states_argument(args, options))
+def _stop(_block: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    raise _BlockReached(_hidden_states_argument(args, kwargs))
 
 
-def _hidden_states_argument(args: tuple[Any, ...], options: dict[str, Any]) -> Tensor:
-    hidden: Tensor = args[0] if args else options["hidden_states"]
+def _hidden_states_argument(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Tensor:
+    hidden: Tensor = args[0] if args else kwargs["hidden_states"]
     return hidden

@@ -72,8 +72,8 @@ def run_trainer(name: str, context: TrainingContext) -> Tensors:
 
 def redact_error(what: str, error: Exception) -> JobFailedError:
     """What may be said of an error that others' code raised: kind and place. Its words may quote a record."""
-    place = traceback.extract_tb(error.__traceback__)[-1]
-    where = f"{Path(place.filename).name} line {place.lineno}"
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    where = f"{Path(frame.filename).name} line {frame.lineno}"
     return JobFailedError(f"{what} failed: {type(error).__name__} in {where}")
 
 

@@ -88,8 +88,8 @@ def _attach_and_initialize(
 def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> None:
     """Compute a gradient: whether a family's blocks can do it with the adapter, nothing else says."""
     # No more tokens than make a text: in bfloat16 each takes many processors 10 s for a billion weights.
-    tokens_BT = torch.ones((1, 2), dtype=torch.long, device=model.device)
-    hidden_BTH = LanguageModel(model, attached.module).hidden_states(tokens_BT)
+    input_ids_BT = torch.ones((1, 2), dtype=torch.long, device=model.device)
+    hidden_BTH = LanguageModel(model, attached.module).hidden_states(input_ids_BT)
     # The lowest one's needs all blocks above it; those of all weights would take as much memory as these.
     lowest = next(iter(attached.parameters.values()))
     torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)

@@ -46,7 +46,7 @@ class AttachedAdapter(ABC):
     def extract(self) -> dict[str, FloatArray]:
         """The adapter's values as new arrays, which may be read-only."""
 
-    def _require_own(self, tensors: Tensors) -> None:
+    def _require_matching_shapes(self, tensors: Tensors) -> None:
         """A manifest may say what it likes: nothing but the model knows which tensors its adapter has."""
         shapes = {name: tuple(parameter.shape) for name, parameter in self.parameters.items()}
         if shapes != {name: tensor.shape for name, tensor in tensors.items()}:
@@ -79,15 +79,15 @@ class PeftAdapter(AttachedAdapter):
         saved = get_peft_model_state_dict(self.outer)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
             raise InvalidInputError("the task's modules do not give an adapter that PEFT saves whole")
-        self._switched_off = ExitStack()
+        self._disabled = ExitStack()
 
     def load(self, tensors: Tensors | None) -> None:
         """As in ``AttachedAdapter``."""
-        self._switched_off.close()
+        self._disabled.close()
         if tensors is None:
-            self._switched_off.enter_context(self._wrapped.disable_adapter())
+            self._disabled.enter_context(self._wrapped.disable_adapter())
             return
-        self._require_own(tensors)
+        self._require_matching_shapes(tensors)
         with torch.no_grad():
             for name, parameter in self.parameters.items():
                 parameter.copy_(torch.tensor(tensors[name]))

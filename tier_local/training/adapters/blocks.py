@@ -29,21 +29,21 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
     raise InvalidInputError(f"the blocks of a {model.config.model_type} cannot be found")
 
 
-def resolve_block_indices(model: PreTrainedModel, chosen: Blocks) -> Sequence[int]:
+def resolve_block_indices(model: PreTrainedModel, selected: Blocks) -> Sequence[int]:
     """The numbers of the blocks that a task adapts, in order.
 
     Raises:
         InvalidInputError: the model has no such blocks.
     """
     count = len(get_blocks(model))
-    if chosen == "all":
+    if selected == "all":
         return range(count)
-    if max(chosen) >= count:
-        raise InvalidInputError(f"the task adapts block {max(chosen)}, the base model has {count}")
-    return sorted(set(chosen))
+    if max(selected) >= count:
+        raise InvalidInputError(f"the task adapts block {max(selected)}, the base model has {count}")
+    return sorted(set(selected))
 
 
-def find_linear_layers(model: PreTrainedModel, chosen: Sequence[int]) -> list[str]:
+def find_linear_layers(model: PreTrainedModel, selected: Sequence[int]) -> list[str]:
     """The full names of the linear layers in some blocks, but for those that choose among experts.
 
     Some of these are linear layers that give two things, beside which no adapter can be.
@@ -54,7 +54,7 @@ def find_linear_layers(model: PreTrainedModel, chosen: Sequence[int]) -> list[st
     names = {module: name for name, module in model.named_modules()}
     return [
         names[module]
-        for number in chosen
+        for number in selected
         for module in blocks[number].modules()
         if isinstance(module, torch.nn.Linear | Conv1D) and not type(module).__name__.endswith("Router")
     ]

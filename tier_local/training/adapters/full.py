@@ -38,7 +38,7 @@ class FullWeights(AttachedAdapter):
     def load(self, tensors: Tensors | None) -> None:
         """As in ``AttachedAdapter``."""
         if tensors is not None:
-            self._require_own(tensors)
+            self._require_matching_shapes(tensors)
         with torch.no_grad():
             for name, parameter in self.parameters.items():
                 parameter.copy_(self._base[name])

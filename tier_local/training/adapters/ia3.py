@@ -28,8 +28,8 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     from peft import IA3Config, TaskType
     from peft.tuners.ia3 import IA3Layer
 
-    chosen = resolve_block_indices(model, spec.blocks)
-    linear = find_linear_layers(model, chosen)
+    selected = resolve_block_indices(model, spec.blocks)
+    linear = find_linear_layers(model, selected)
     outputs = [name for name in linear if any(matches_module_name(name, end) for end in _KEY_VALUE_MODULES)]
     inputs = [name for name in linear if any(matches_module_name(name, end) for end in _FEEDFORWARD_MODULES)]
     if not outputs or not inputs:
@@ -39,13 +39,13 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     config = IA3Config(
         task_type=TaskType.CAUSAL_LM, target_modules=outputs + inputs, feedforward_modules=inputs
     )
-    adapter = PeftAdapter(model, config, first_block=min(chosen))
+    adapter = PeftAdapter(model, config, first_block=min(selected))
     for module in adapter.outer.modules():
         if isinstance(module, IA3Layer):
             module.register_forward_hook(_cast_to_input_dtype)
     return adapter
 
 
-def _cast_to_input_dtype(_layer: nn.Module, given: tuple[Tensor, ...], result: Tensor) -> Tensor:
+def _cast_to_input_dtype(_layer: nn.Module, inputs: tuple[Tensor, ...], result: Tensor) -> Tensor:
     """Beside a layer in 4 bits, PEFT leaves its result in float32, which the next part of a block refuses."""
-    return result.to(given[0].dtype)
+    return result.to(inputs[0].dtype)

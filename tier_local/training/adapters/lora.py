@@ -26,19 +26,19 @@ def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
     """
     from peft import LoraConfig, TaskType
 
-    chosen = resolve_block_indices(model, spec.blocks)
+    selected = resolve_block_indices(model, spec.blocks)
     config = LoraConfig(
         task_type=TaskType.CAUSAL_LM,
         r=spec.rank,
         lora_alpha=spec.alpha,
         lora_dropout=0.0,
         target_modules=_select_target_modules(
-            _drop_unsupported(model, find_linear_layers(model, chosen)), spec
+            _drop_unsupported(model, find_linear_layers(model, selected)), spec
         ),
         use_rslora=spec.method == "rslora",
         use_dora=spec.method == "dora",
     )
-    return PeftAdapter(model, config, first_block=min(chosen))
+    return PeftAdapter(model, config, first_block=min(selected))
 
 
 def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:
@@ -66,14 +66,14 @@ def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
     config = LoraConfig(target_modules=linear)
     convert_peft_config_for_transformers(config, model, None)
 
-    def is_left(name: str) -> bool:
+    def is_supported(name: str) -> bool:
         try:
             _check_lora_target_modules_mamba(config, model, name.rpartition(".")[2])
         except ValueError:
             return False
         return name in config.target_modules
 
-    return list(filter(is_left, linear))
+    return list(filter(is_supported, linear))
 
 
 def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
@@ -81,8 +81,8 @@ def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
         return linear
     for wanted in spec.modules:
         if not any(matches_module_name(name, wanted) for name in linear):
-            ends = sorted({name.rsplit(".", 1)[-1] for name in linear})
+            available = sorted({name.rsplit(".", 1)[-1] for name in linear})
             raise InvalidInputError(
-                f"the base model has no linear layer {wanted!r} there; it has {', '.join(ends)}"
+                f"the base model has no linear layer {wanted!r} there; it has {', '.join(available)}"
             )
     return [name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.modules)]

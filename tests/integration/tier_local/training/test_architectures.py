@@ -104,7 +104,7 @@ def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
             for parameter in adapted.parameters.values():
                 parameter.copy_(torch.randn_like(parameter) / 10)
             there = language_model.hidden_states(TOKENS_BT)
-            assert torch.equal(shared.above(TOKENS_BT, below), there)
+            assert torch.equal(shared.forward_upper(TOKENS_BT, below), there)
             assert not torch.equal(there, hidden)
 
 

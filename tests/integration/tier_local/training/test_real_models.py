@@ -71,7 +71,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     adapted = attach(model, spec.adapter)
     shared = SharedBlocks(LanguageModel(model, adapted.module), get_blocks(model), adapted.first_block)
     with torch.inference_mode():
-        assert shared.holds_for(torch.from_numpy(Batch.collate(examples).input_ids))
+        assert shared.is_exact_for(torch.from_numpy(Batch.collate(examples).input_ids))
 
 
 def test_a_hubs_model_is_taken_at_its_newest_commit(tmp_path: Path) -> None:

@@ -304,7 +304,7 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
         record = question("A {rash}.", 1)
     tokenizer = tokenizer_of()
     encoder = Encoder(tokenizer, data)
-    example = build_objective(encoder).to_learn(encoder.encode([record]).examples[0])
+    example = build_objective(encoder).training_row(encoder.encode([record]).examples[0])
 
     def without_template(tokens: Any) -> str:
         return re.sub(r"<\|im_start\|>\w+|<\|im_end\|>|\n", "", tokenizer.decode(tokens))

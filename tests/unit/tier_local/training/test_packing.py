@@ -30,8 +30,8 @@ def test_a_token_stands_once_for_all_rows_that_are_alike_up_to_it() -> None:
 def test_the_states_come_back_row_by_row(max_tokens: int) -> None:
     packing = packed(max_tokens)
     assert len(packing.tokens) == (1 if max_tokens == 2048 else 2)
-    for part, rows in ((packing.tokens, TOKENS_BT), (packing.places, torch.arange(4).expand(4, -1))):
-        assert torch.equal(packing.unpacked(part.unsqueeze(-1)).squeeze(-1), rows)
+    for part, rows in ((packing.tokens, TOKENS_BT), (packing.position_ids, torch.arange(4).expand(4, -1))):
+        assert torch.equal(packing.unpack(part.unsqueeze(-1)).squeeze(-1), rows)
 
 
 def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
@@ -39,7 +39,7 @@ def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
     packing = PackedBatch.of(tokens_BT, hidden_size=576, max_tokens=2048)
     assert packing is not None
     assert packing.tokens.tolist() == [[5, 6, 7, 1, 8]]
-    states_BT = packing.unpacked(packing.tokens.unsqueeze(-1)).squeeze(-1)
+    states_BT = packing.unpack(packing.tokens.unsqueeze(-1)).squeeze(-1)
     assert torch.equal(states_BT[tokens_BT >= 0], tokens_BT[tokens_BT >= 0])
 
 
