@@ -38,6 +38,6 @@ def _build_worker_with_maintenance(settings: Settings) -> Worker:
         upkeep = Maintenance(
             settings, outbox.database, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
         )
-        built.upkeep = upkeep.run_once
-        built.reconciler = replace(built.reconciler, can_play=upkeep.may_request)
+        built.maintenance = upkeep.run_once
+        built.reconciler = replace(built.reconciler, can_run_round=upkeep.may_request)
     return built

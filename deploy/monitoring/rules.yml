@@ -49,7 +49,7 @@ groups:
         annotations:
           summary: The worker has not ended a turn without an error for two minutes
       - alert: CollegiumWorkerFails
-        expr: rate(collegium_worker_turns_total{outcome="failed"}[5m]) > 0.05
+        expr: rate(collegium_worker_iterations_total{outcome="failed"}[5m]) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -14,7 +14,7 @@ from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
-from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
 from orchestrator.database import Database
 from orchestrator.identity.revocation import collect_issuers
@@ -49,7 +49,7 @@ class Grants:
             NotAllowed: it has not drawn the node.
         """
         with self.database.read() as unit:
-            state, terms = round_of_unit(unit, task, round_number), task_of_unit(unit, task).terms
+            state, terms = require_round(unit, task, round_number), require_task(unit, task).terms
         if state.phase.closed:
             raise Conflict(f"round {round_number} of task {task} is closed", code="wrong_phase")
         if node not in state.drawn:

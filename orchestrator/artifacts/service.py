@@ -87,7 +87,7 @@ class ArtifactService:
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:
-                is_public = unit[ProjectionRepository].digest_is_named(digest)
+                is_public = unit[ProjectionRepository].references_digest(digest)
             if not is_public:
                 # Said for unknown digests too: what is stored is nobody's business before it is public.
                 raise NotAllowed(

@@ -14,7 +14,7 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.refusals import write_counts
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import Intent, may_ask_again
+from orchestrator.chain.outbox.rules import Intent, is_retry_due
 from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
 from orchestrator.common.clock import Clock
@@ -76,7 +76,7 @@ class AuditAnchoring:
     def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
         with self.database.write() as unit:
             intent = unit[OutboxRepository].by_key(anchor_key(epoch))
-            if intent is not None and may_ask_again(intent, now_unix_s):
+            if intent is not None and is_retry_due(intent, now_unix_s):
                 return enqueue(unit, anchor_key(epoch), _call(epoch), now_unix_s)
         return None
 

@@ -8,7 +8,7 @@ from contracts.digests import digest_text
 from contracts.errors import InvalidMessage
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.rules import SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
@@ -46,7 +46,7 @@ class NodeSignInService:
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
         with self.database.read() as unit:
-            signer = node_of_unit(unit, node).signer
+            signer = require_node(unit, node).signer
             require_not_dismissed(unit, node)
         return self._sign_in(
             node, signer, new_nonce(self._key, Challenge(node, expires_unix_s)), expires_unix_s
@@ -65,7 +65,7 @@ class NodeSignInService:
         if made is None or self.clock.now_unix_s() >= made.expires_unix_s:
             raise Unauthenticated(_WORTHLESS)
         with self.database.read() as unit:
-            signer = node_of_unit(unit, made.node).signer
+            signer = require_node(unit, made.node).signer
             require_not_dismissed(unit, made.node)
         asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
         try:

@@ -9,7 +9,7 @@ from sqlalchemy import delete, select
 
 from contracts.api.identity import PersonResponse, TicketResponse
 from contracts.protocol.messages import Address
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
 from orchestrator.common.pages import Key, Page
@@ -52,7 +52,7 @@ class PeopleService:
             raise UnprocessableError("an operator names a node, and nobody else names one")
         with self.database.write() as unit:
             if order.node is not None:
-                node_of_unit(unit, order.node)
+                require_node(unit, order.node)
             if _named(unit, order.name) is not None:
                 raise Conflict(f"somebody is named {order.name!r} already", code="name_taken")
             if unit.count(PersonRecord, PersonRecord.way == "passkey") >= MAX_PEOPLE:

@@ -49,7 +49,7 @@ def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_uni
 def load_nodes(unit: UnitOfWork, holders: Iterable[Principal | TokenRecord]) -> dict[str | None, NodeState]:
     """Load the nodes of some credentials by address; runs no query if none has a node."""
     addresses = {each.node for each in holders if each.node is not None}
-    states = unit[ProjectionRepository].nodes_of(addresses).values() if addresses else ()
+    states = unit[ProjectionRepository].get_nodes(addresses).values() if addresses else ()
     return {state.node: state for state in states}
 
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict
 from orchestrator.database import Database
@@ -29,9 +29,9 @@ class EvaluationService:
             Conflict: the round has as many evaluations of other names as it may.
         """
         with self.database.write() as unit:
-            task_of_unit(unit, record.task)
+            require_task(unit, record.task)
             if record.round != 0:
-                round_of_unit(unit, record.task, record.round)
+                require_round(unit, record.task, record.round)
             others = unit[EvaluationRepository].list_for_round(record.task, record.round)
             if len(others) >= MAX_EVALUATIONS_PER_ROUND and record.name not in {each.name for each in others}:
                 raise Conflict(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")

@@ -21,7 +21,7 @@ from contracts.task.adapter import Lora
 from contracts.task.data import strata_of
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
@@ -71,7 +71,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
     """A model's card; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
     state = _final_round(unit, digest)
-    terms, names = task_of_unit(unit, state.task).terms, unit[NameRepository].names()
+    terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
     spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.list_results(digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
@@ -117,7 +117,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
 
 
 def _final_round(unit: UnitOfWork, digest: str) -> RoundState:
-    if (state := unit[ProjectionRepository].final_round_of(digest)) is None:
+    if (state := unit[ProjectionRepository].find_final_round(digest)) is None:
         raise NotFound(f"no final round ended with the model {digest[:80]}")
     return state
 
@@ -163,9 +163,9 @@ def _accepted(state: RoundState) -> list[ProposalState]:
 def _model_views(
     unit: UnitOfWork, states: Sequence[RoundState], evaluations: dict[str, EvaluationResponse] | None = None
 ) -> list[ModelResponse]:
-    tasks = unit[ProjectionRepository].tasks_of({state.task for state in states})
+    tasks = unit[ProjectionRepository].get_tasks({state.task for state in states})
     nodes = {proposal.node for state in states for proposal in state.proposals}
-    names = unit[NameRepository].of_subjects(nodes | {task.terms.spec_digest for task in tasks.values()})
+    names = unit[NameRepository].get_names(nodes | {task.terms.spec_digest for task in tasks.values()})
     if evaluations is None:
         evaluations = unit[EvaluationRepository].largest_by_digest(
             {state.aggregate_digest or "" for state in states}

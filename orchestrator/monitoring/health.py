@@ -7,8 +7,8 @@ from fastapi import APIRouter, Response
 
 from contracts.api.health import HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.rpc_health.assessment import sentences
-from orchestrator.chain.rpc_health.tables import last_verdicts
+from orchestrator.chain.rpc_health.assessment import split_by_severity
+from orchestrator.chain.rpc_health.tables import load_endpoint_health
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database.alerts.tables import notices
 from orchestrator.web.authorization import OpenRoute
@@ -34,7 +34,7 @@ def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
     """200 when requests can be served; 503 names what is not ready."""
     try:
         with services.database.read() as unit:
-            not_ready, warnings = sentences(last_verdicts(unit))
+            not_ready, warnings = split_by_severity(load_endpoint_health(unit))
             warnings += tuple(notices(unit).values())
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)

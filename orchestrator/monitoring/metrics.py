@@ -18,7 +18,7 @@ from contracts.protocol.phase import Phase
 from orchestrator.artifacts.ports import ArtifactStore, StoreUsage
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
+from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
@@ -128,7 +128,7 @@ def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     )
     told = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
     yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", told)
-    yield from _of_endpoints(last_verdicts(unit))
+    yield from _of_endpoints(load_endpoint_health(unit))
     warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(notices(unit), 1)
     yield _labelled("collegium_warning", "Whether /readyz warns of a subject.", "subject", warned)
     if (last := unit[ProjectionRepository].last_block()) is not None:
@@ -139,7 +139,7 @@ def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
         )
 
 
-def _of_endpoints(verdicts: Sequence[Verdict]) -> Iterator[Metric]:
+def _of_endpoints(verdicts: Sequence[EndpointHealth]) -> Iterator[Metric]:
     """What the worker last found out about the chain's nodes; they are named by their place."""
     sound = {each.name: int(each.fault is None) for each in verdicts}
     text = "Whether the worker found nothing wrong with an RPC endpoint."

@@ -20,7 +20,7 @@ def build_round_responses(
     if not states:
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
-    gas = unit[OutboxRepository].gas_of_rounds(states[0].task, states[0].round, states[-1].round)
+    gas = unit[OutboxRepository].gas_by_round(states[0].task, states[0].round, states[-1].round)
     return tuple(build_round_response(unit, state, gas.get(state.round, {}), now_unix_s) for state in states)
 
 
@@ -43,7 +43,7 @@ def build_round_response(
             ProposalResponse.from_source(each, standing=each.standing.name.lower() if each.standing else None)
             for each in state.proposals
         ],
-        votes=[_vote_view(voter, state.vote_of(voter)) for voter in state.voters],
+        votes=[_vote_view(voter, state.get_vote(voter)) for voter in state.voters],
         points=[result for result in state.results if result.points != 0],
         faults=[
             build_fault_response(unit, result) for result in state.results if result.fault is not Fault.NONE

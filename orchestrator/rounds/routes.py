@@ -9,7 +9,7 @@ from contracts.api.models import ReportResponse
 from contracts.api.rounds import GrantResponse, RoundResponse
 from contracts.protocol.messages import Address
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
@@ -37,7 +37,7 @@ def list_rounds(
     listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
     with services.database.read() as unit:
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
-        task_of_unit(unit, task)
+        require_task(unit, task)
         page = Page.of(found, limit, lambda state: (state.round,))
         return listing.answer(Page(build_round_responses(unit, page.items, services.clock), page.next_key))
 
@@ -46,7 +46,7 @@ def list_rounds(
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
     """One round."""
     with services.database.read() as unit:
-        (answer,) = build_round_responses(unit, [round_of_unit(unit, task, round_number)], services.clock)
+        (answer,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
     return json_answer(answer, HTTPStatus.OK)
 
 
@@ -57,7 +57,7 @@ def list_reports(
     """What the networks say of their opened proposals, by node."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
-        state, names = round_of_unit(unit, task, round_number), unit[NameRepository].names()
+        state, names = require_round(unit, task, round_number), unit[NameRepository].names()
     found = load_reports(state, names, services[ArtifactService].store)
     page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
     return listing.answer(page)

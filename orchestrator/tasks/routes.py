@@ -7,9 +7,9 @@ from fastapi import APIRouter, Response
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
 from contracts.api.tasks import ApprovalResponse, TaskResponse
-from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
@@ -41,7 +41,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
     """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
     with services.database.read() as unit:
-        view = build_task_response(unit, task_of_unit(unit, task))
+        view = build_task_response(unit, require_task(unit, task))
     response.headers["ETag"] = entity_tag(version_of_task(view))
     return view
 
@@ -53,7 +53,7 @@ def list_approvals(
     """The approvals of a task that stand on chain, by node."""
     listing = Listing(f"approvals of {task}", (str,))
     with services.database.read() as unit:
-        state, names = task_of_unit(unit, task), unit[NameRepository].names()
+        state, names = require_task(unit, task), unit[NameRepository].names()
         newest = unit[ProjectionRepository].approvals(task)
     digest = state.terms.digest
     views = (
@@ -72,7 +72,7 @@ def approve_task(
 ) -> IntentResponse:
     """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
     permissions.require_node(caller, call.message.node)
-    return intent_view(services[MessageService].relay_approval(task, call))
+    return build_intent_response(services[MessageService].relay_approval(task, call))
 
 
 @router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
@@ -81,4 +81,4 @@ def revoke_task(
 ) -> IntentResponse:
     """Relay a node's revocation of its approval, from the next round on."""
     permissions.require_node(caller, call.message.node)
-    return intent_view(services[MessageService].relay_approval(task, call))
+    return build_intent_response(services[MessageService].relay_approval(task, call))

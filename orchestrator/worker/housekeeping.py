@@ -15,23 +15,23 @@ from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expi
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.webhooks.tables import Delivery, Subscription
 
-EVENTS_KEPT_S = 90 * DAY_S
+EVENT_RETENTION_S = 90 * DAY_S
 """Followers go on from a number within that time."""
-INVITES_KEPT_S = 30 * DAY_S
+INVITE_RETENTION_S = 30 * DAY_S
 """After their end, those that let nobody in."""
 
 
-def forget_what_is_old(database: Database, clock: Clock) -> None:
+def delete_expired_rows(database: Database, clock: Clock) -> None:
     """For the worker: remove what is too old, in one transaction."""
     now_unix_s = clock.now_unix_s()
-    oldest_unix_s = now_unix_s - EVENTS_KEPT_S
+    oldest_unix_s = now_unix_s - EVENT_RETENTION_S
     with database.write() as unit:
         of_webhooks = (Delivery.event, Subscription.after_event)
         needed = [unit.scalar(select(func.min(event))) for event in of_webhooks]
         unit[StreamRepository].remove_before(oldest_unix_s, needed)
         unit.execute(delete(FlowerRunRecord).where(FlowerRunRecord.changed_unix_s < oldest_unix_s))
         unit.execute(delete(GovernanceActionRow).where(GovernanceActionRow.expiry_unix_s < oldest_unix_s))
-        ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITES_KEPT_S
+        ended_long_ago = InviteRecord.expires_unix_s < now_unix_s - INVITE_RETENTION_S
         unit.execute(delete(InviteRecord).where(ended_long_ago, InviteRecord.enrolment.is_(None)))
         remove_expired(unit, TokenRecord, now_unix_s)
         remove_expired(unit, SessionRecord, now_unix_s)

@@ -7,7 +7,7 @@ from itertools import groupby
 
 from contracts.protocol.events import NodeDismissed, SignerRotated
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import reorganised
+from orchestrator.chain.outbox.rules import mark_reorganised
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -17,7 +17,7 @@ from orchestrator.events.rules import Announcement, announcements_of
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
 
 _BATCH_BLOCKS = 500
-_EVENTS_AT_ONCE = 500
+_EVENTS_PER_TRANSACTION = 500
 """Written in one transaction, if they are of several blocks: nobody else writes meanwhile."""
 RESTORED_AFTER_S = 60
 """A head that stays so long below what is indexed is a chain that was restored to an earlier height. Before
@@ -81,9 +81,9 @@ class Indexer:
             return True
         self._lower_since_unix_s = None
         for batch in self._read(last, head):
-            for piece in _pieces(batch):
-                self._apply(piece, last)
-                last = piece.last
+            for part in _split_batch(batch):
+                self._apply(part, last)
+                last = part.last
         return True
 
     def rebuild(self) -> None:
@@ -142,7 +142,7 @@ class Indexer:
 
     def _read_batch(self, first: int, number: int) -> _Batch:
         blocks = self.reader.blocks(first, number)
-        events = _once(self.reader.events(first, number))
+        events = _deduplicate(self.reader.events(first, number))
         by_number = {block.number: block for block in blocks}
         for indexed in events:
             if indexed.block_hash != by_number[indexed.block_number].hash:
@@ -164,7 +164,9 @@ class Indexer:
             for intent in unit[OutboxRepository].settled_from_block(batch.blocks[0].number):
                 known = hashes.get(intent.block_number or 0)
                 if known is not None and intent.block_hash != known:
-                    unit[OutboxRepository].save(reorganised(intent, self.clock.now_unix_s()), intent.status)
+                    unit[OutboxRepository].save(
+                        mark_reorganised(intent, self.clock.now_unix_s()), intent.status
+                    )
 
     def _rewind(self, last: Block, head: Block) -> None:
         """Undo the blocks that left the chain and apply those that took their place, in one transaction."""
@@ -206,7 +208,7 @@ class Indexer:
             if intent.block_hash != hashes.get(intent.block_number or 0)
         ]
         for intent in gone:
-            unit[OutboxRepository].save(reorganised(intent, now_unix_s), intent.status)
+            unit[OutboxRepository].save(mark_reorganised(intent, now_unix_s), intent.status)
         facts = {"head": head.number, "reopened_intents": len(gone)}
         unit[StreamRepository].append(Announcement("chain.reorganised", facts=facts), now_unix_s)
 
@@ -222,7 +224,7 @@ class Indexer:
         for indexed in batch.events:
             for announcement in announcements_of(indexed.event):
                 unit[StreamRepository].append(announcement, self.clock.now_unix_s())
-                logger.info("%s", _in_words(announcement))
+                logger.info("%s", _format_announcement(announcement))
 
 
 def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
@@ -234,19 +236,19 @@ def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
             revoke_replaced_signers(unit, event.node, event.signer)
 
 
-def _pieces(batch: _Batch) -> Iterator[_Batch]:
+def _split_batch(batch: _Batch) -> Iterator[_Batch]:
     """The same stretch in parts of few events."""
     events_of = {number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)}
     blocks, together = list[Block](), list[IndexedEvent]()
     for block in batch.blocks:
         blocks.append(block)
         together += events_of.get(block.number, ())
-        if len(together) >= _EVENTS_AT_ONCE or block is batch.last:
+        if len(together) >= _EVENTS_PER_TRANSACTION or block is batch.last:
             yield replace(batch, events=together, blocks=blocks)
             blocks, together = [], []
 
 
-def _once(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
+def _deduplicate(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
     """Events in their order, each once however often it was delivered.
 
     Raises:
@@ -261,8 +263,8 @@ def _once(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
     return sorted(by_log.values(), key=lambda each: (each.block_number, each.log_index))
 
 
-def _in_words(announcement: Announcement) -> str:
+def _format_announcement(announcement: Announcement) -> str:
     subjects = {"task": announcement.task, "round": announcement.round, "node": announcement.node}
-    said = [f"{name} {value}" for name, value in subjects.items() if value is not None]
-    said += [f"{name} {value}" for name, value in announcement.facts.items()]
-    return " ".join([announcement.kind, *said])
+    fields = [f"{name} {value}" for name, value in subjects.items() if value is not None]
+    fields += [f"{name} {value}" for name, value in announcement.facts.items()]
+    return " ".join([announcement.kind, *fields])

@@ -20,8 +20,8 @@ from orchestrator.audit.anchoring import AuditAnchoring
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError
-from orchestrator.chain.rpc_health.endpoint import open_witnesses
-from orchestrator.chain.rpc_health.service import Witnesses
+from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
+from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
@@ -32,11 +32,11 @@ from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
 from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
-from orchestrator.rounds.flower.coordinators import Coordinators
+from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from orchestrator.settings import Settings
 from orchestrator.webhooks.deliveries import WebhookDeliveries
-from orchestrator.worker.housekeeping import forget_what_is_old
+from orchestrator.worker.housekeeping import delete_expired_rows
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
@@ -45,11 +45,11 @@ from orchestrator.worker.wake_up import WakeUp
 
 logger = logging.getLogger(__name__)
 
-_BUSY_PAUSE_S = 0.01
-_LONGEST_PAUSE_S = 10.0
+_BUSY_INTERVAL_S = 0.01
+_MAX_BACKOFF_S = 10.0
 _DECIDE_EVERY_S = 5.0
 _SWEEP_EVERY_S = 3600.0
-_WITNESS_TIMEOUT_S = 3.0
+_RPC_HEALTH_TIMEOUT_S = 3.0
 """How long a node that is only looked at may hold up a turn."""
 
 
@@ -58,7 +58,7 @@ class Worker:
     """One loop over everything that has to happen.
 
     ``coordinators`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
-    ``witnesses`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
+    ``rpc_health`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
     ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced,
     ``artifacts`` where no spec is read.
     """
@@ -67,53 +67,53 @@ class Worker:
     reconciler: Reconciler
     outbox: OutboxProcessor
     anchoring: AuditAnchoring
-    coordinators: Coordinators | None
+    coordinators: CoordinatorRuns | None
     poll_s: float
     metrics: WorkerMetrics
     webhooks: WebhookDeliveries | None = None
     lease: WorkerLease | None = None
-    witnesses: Witnesses | None = None
+    rpc_health: RpcHealthCheck | None = None
     retention: RetentionService | None = None
     wake_up: WakeUp | None = None
-    upkeep: Callable[[], None] | None = None
+    maintenance: Callable[[], None] | None = None
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
-    _stands_by: bool = False
+    _is_standby: bool = False
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
 
     def run(self, stop: threading.Event) -> None:
         """Work until ``stop`` is set."""
-        failures, pause_s = 0, self.poll_s
+        failures, interval_s = 0, self.poll_s
         while not stop.is_set():
-            pause_s, wake_up = min(2 * pause_s, self.poll_s), None
+            interval_s, wake_up = min(2 * interval_s, self.poll_s), None
             try:
                 if self.run_once():
                     # A call of the hub's own moves a round, and nodes wait for that: look soon for its block.
-                    pause_s = min(_BUSY_PAUSE_S, self.poll_s)
-                elif not self._stands_by:
+                    interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
+                elif not self._is_standby:
                     wake_up = self.wake_up
                 failures = 0
-                self.metrics.turn_done()
+                self.metrics.record_success()
             except LeaseLost:
                 logger.warning("another worker has taken the lease: this one stops what it was at")
             except (ChainError, RecordsUnavailable) as error:
                 failures += 1
-                self.metrics.turn_failed()
+                self.metrics.record_failure()
                 logger.warning("trying again: %s", error)
             except Exception:
                 # A loop that gives up would stop every round; the log says what it was, and every step is
                 # one transaction.
                 failures += 1
-                self.metrics.turn_failed()
+                self.metrics.record_failure()
                 logger.exception("trying again after an unexpected error")
             if wake_up is None:
                 stop.wait(
-                    min(self.poll_s * 2 ** min(failures, 10), _LONGEST_PAUSE_S) if failures else pause_s
+                    min(self.poll_s * 2 ** min(failures, 10), _MAX_BACKOFF_S) if failures else interval_s
                 )
             else:
-                wake_up.wait(stop, pause_s)
+                wake_up.wait(stop, interval_s)
         if self.coordinators is not None:
             self.coordinators.close()
         if self.webhooks is not None:
@@ -131,19 +131,19 @@ class Worker:
         Raises:
             LeaseLost: another worker took it meanwhile; nothing was done after that.
         """
-        self._stands_by = self.lease is not None and not self.lease.hold()
-        if self._stands_by:
+        self._is_standby = self.lease is not None and not self.lease.hold()
+        if self._is_standby:
             return False
-        if self.upkeep is not None:
-            self.upkeep()
-        if self.witnesses is not None:
-            self.witnesses.run_once()
-        has_news = self.indexer.run_once()
+        if self.maintenance is not None:
+            self.maintenance()
+        if self.rpc_health is not None:
+            self.rpc_health.run_once()
+        has_changes = self.indexer.run_once()
         if self.coordinators is not None:
-            has_news |= self.coordinators.follow()
+            has_changes |= self.coordinators.follow()
         # Also now and then without news: what was refused is asked again after a while.
         has_queued = False
-        if has_news or time.monotonic() >= self._decide_again_s:
+        if has_changes or time.monotonic() >= self._decide_again_s:
             has_queued = self._decide()
         # What was just sent may complete a phase; the advance then goes into the same block.
         if self.outbox.run_once():
@@ -156,7 +156,7 @@ class Worker:
             self.audit_check.run_once()
         if time.monotonic() >= self._sweep_again_s:
             self._sweep_again_s = time.monotonic() + _SWEEP_EVERY_S
-            forget_what_is_old(self.outbox.database, self.outbox.clock)
+            delete_expired_rows(self.outbox.database, self.outbox.clock)
             if self.retention is not None:
                 self.retention.sweep()
         return has_queued
@@ -204,10 +204,10 @@ def build_worker(settings: Settings) -> Worker:
         metrics=WorkerMetrics(plain_database, reader),
         webhooks=build_deliveries(database, leased_outlet, clock),
         lease=lease,
-        witnesses=Witnesses(
+        rpc_health=RpcHealthCheck(
             database,
             clock,
-            open_witnesses(endpoints, deployment, timeout_s=_WITNESS_TIMEOUT_S),
+            open_monitored_endpoints(endpoints, deployment, timeout_s=_RPC_HEALTH_TIMEOUT_S),
             deployment.chain_id,
             settings.confirmations,
             endpoints.avoid,
@@ -225,7 +225,7 @@ def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) 
     start_tracing(settings, "collegium-worker")
     worker = build(settings)
     stop = threading.Event()
-    set_at_signals(stop, (signal.SIGTERM, signal.SIGINT))
+    set_event_on_signals(stop, (signal.SIGTERM, signal.SIGINT))
     if settings.worker_metrics_port is None:
         worker.run(stop)
         return
@@ -237,28 +237,28 @@ def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) 
         server.server_close()
 
 
-def set_at_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> None:
+def set_event_on_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> None:
     """Have ``stop`` set when one of the signals comes; call it in the main thread.
 
     A handler that called ``stop.set()`` would wait for ever where it interrupts ``stop.wait()`` with the
     event's lock in its hand: both are the main thread. ``SimpleQueue.put`` may be called from a handler.
     """
-    asked: SimpleQueue[int] = SimpleQueue()
+    received: SimpleQueue[int] = SimpleQueue()
     for number in numbers:
-        signal.signal(number, lambda number, _frame: asked.put(number))
+        signal.signal(number, lambda number, _frame: received.put(number))
 
-    def set_when_asked() -> None:
-        asked.get()
+    def wait_and_set() -> None:
+        received.get()
         stop.set()
 
-    threading.Thread(target=set_when_asked, name="stop", daemon=True).start()
+    threading.Thread(target=wait_and_set, name="stop", daemon=True).start()
 
 
 def _coordinators(
     settings: Settings, database: Database, clock: Clock, lease: WorkerLease
-) -> Coordinators | None:
+) -> CoordinatorRuns | None:
     if settings.flower_home is None:
         logger.warning("no coordinators are started here: flower_home is not set")
         return None
     runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
-    return Coordinators(database, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)
+    return CoordinatorRuns(database, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

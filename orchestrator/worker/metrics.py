@@ -23,11 +23,11 @@ class WorkerMetrics:
 
     def __init__(self, database: Database, reader: ChainReader) -> None:
         self.registry = CollectorRegistry()
-        self._turns = Counter(
-            "collegium_worker_turns", "Turns of the worker's loop.", ("outcome",), registry=self.registry
+        self._iterations = Counter(
+            "collegium_worker_iterations", "Turns of the worker's loop.", ("outcome",), registry=self.registry
         )
         for outcome in ("done", "failed"):
-            self._turns.labels(outcome)
+            self._iterations.labels(outcome)
         self._success = Gauge(
             "collegium_worker_last_success_timestamp_seconds",
             "When the worker last ended a turn without an error.",
@@ -36,14 +36,14 @@ class WorkerMetrics:
         ProcessCollector(registry=self.registry)
         self.registry.register(_ChainCollector(database, reader))
 
-    def turn_done(self) -> None:
+    def record_success(self) -> None:
         """A turn ended well."""
-        self._turns.labels("done").inc()
+        self._iterations.labels("done").inc()
         self._success.set(time.time())
 
-    def turn_failed(self) -> None:
+    def record_failure(self) -> None:
         """A turn ended with an error."""
-        self._turns.labels("failed").inc()
+        self._iterations.labels("failed").inc()
 
     def serve(self, host: str, port: int) -> HTTPServer:
         """Answer scrapes from a thread until the server is shut down. Raises OSError."""

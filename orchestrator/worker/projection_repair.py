@@ -14,7 +14,7 @@ from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
-_MAX_LOOKS = 20
+_MAX_ATTEMPTS = 20
 
 
 class Replica(Indexer):
@@ -51,7 +51,7 @@ class ProjectionRepair:
             ChainError: the chain does not answer, or moved while it was read.
             Conflict: it never stood still for long enough.
         """
-        for _ in range(_MAX_LOOKS):
+        for _ in range(_MAX_ATTEMPTS):
             last = _last_block(self.database)
             until = self.replica.reader.head() if last is None else self.replica.block_at(last.number)
             if last is not None and (until is None or until.hash != last.hash):

@@ -25,7 +25,7 @@ from orchestrator.web.access.attempts import Attempt, Deed
 
 logger = logging.getLogger(__name__)
 
-UNFINISHED_KEPT_S = 24 * 3600
+PARTIAL_UPLOAD_RETENTION_S = 24 * 3600
 """An upload that was begun can be gone on with for a day."""
 _NEWEST_BLOCK_S = 24 * 3600
 REMOVAL = "remove_artifact"
@@ -34,12 +34,12 @@ REMOVAL = "remove_artifact"
 
 @dataclass(frozen=True)
 class RetentionService:
-    """Removes what nothing names and nobody has uploaded for ``kept_s``."""
+    """Removes what nothing names and nobody has uploaded for ``retention_s``."""
 
     database: Database
     artifacts: ArtifactStore
     clock: Clock
-    kept_s: int
+    retention_s: int
 
     def sweep(self) -> list[str]:
         """Remove them, and what unfinished uploads left; the digests of those that are gone."""
@@ -52,21 +52,23 @@ class RetentionService:
             # While the projection is built anew, it names less than the chain does.
             logger.info("artifacts are not swept: no block of the last 24 hours was read")
             return []
-        self.artifacts.remove_parts(now_unix_s - UNFINISHED_KEPT_S)
-        before_unix_s = now_unix_s - self.kept_s
-        old = [each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_named(each)]
+        self.artifacts.remove_parts(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
+        before_unix_s = now_unix_s - self.retention_s
+        old = [
+            each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_referenced(each)
+        ]
         if removed := [digest for digest in old if self._remove(digest, before_unix_s)]:
             logger.info("removed %d artifacts that nothing names", len(removed))
         return removed
 
-    def _is_named(self, digest: str) -> bool:
+    def _is_referenced(self, digest: str) -> bool:
         with self.database.read() as unit:
-            return is_named(unit, digest)
+            return is_referenced(unit, digest)
 
     def _remove(self, digest: str, before_unix_s: int) -> bool:
         # Inside a writing unit: nobody can record a name for it meanwhile.
         with self.database.write() as unit:
-            if is_named(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
+            if is_referenced(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
                 return False
             deed = Deed(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
             attempt = Attempt(lambda: deed, principal="retention", role="host")
@@ -74,10 +76,10 @@ class RetentionService:
         return True
 
 
-def is_named(unit: UnitOfWork, digest: str) -> bool:
+def is_referenced(unit: UnitOfWork, digest: str) -> bool:
     """Whether anything that is recorded names an artifact."""
     return (
-        unit[ProjectionRepository].digest_is_named(digest)
+        unit[ProjectionRepository].references_digest(digest)
         or unit[GovernanceActionRepository].references_digest(digest)
         # Also the adapter and the report behind a seal.
         or unit[OutboxRepository].references_digest(digest)
@@ -90,5 +92,5 @@ def open_retention(settings: Settings, database: Database, clock: Clock) -> Rete
     """What removes artifacts that nothing names; None where everything is kept."""
     if settings.artifact_retention_days == 0:
         return None
-    kept_s = settings.artifact_retention_days * 24 * 3600
-    return RetentionService(database, open_artifacts(settings), clock, kept_s)
+    retention_s = settings.artifact_retention_days * 24 * 3600
+    return RetentionService(database, open_artifacts(settings), clock, retention_s)

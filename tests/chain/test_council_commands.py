@@ -16,7 +16,7 @@ from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
 from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S, Terms
-from orchestrator.worker.retention import is_named
+from orchestrator.worker.retention import is_referenced
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import (
@@ -147,7 +147,9 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         assert set(done("council members")["members"]) == set(MEMBERS)
         digest = done(create)["action"]
         with hub.database.read() as unit:
-            assert is_named(unit, DEFAULT_TERMS.initial_adapter_digest), "it is kept while the order waits"
+            assert is_referenced(unit, DEFAULT_TERMS.initial_adapter_digest), (
+                "it is kept while the order waits"
+            )
         assert [each["action"] for each in done("council list --status waiting")["items"]] == [digest]
         fails(f"{create} --term round=7", 2, "terms.round")
         done(f"council fetch {digest} --out a.json")

@@ -22,7 +22,7 @@ from contracts.protocol.signatures import address_of
 from contracts.protocol.terms import DAY_S
 from orchestrator.governance.council import service as actions
 from orchestrator.governance.council.queries import GovernanceActionRepository
-from orchestrator.worker.housekeeping import forget_what_is_old
+from orchestrator.worker.housekeeping import delete_expired_rows
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, MEMBERS, RELAYER_KEY, ScriptedNode, World
@@ -152,7 +152,7 @@ def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, worl
     anew = drafted(hub)
     assert waiting(hub) == [anew.action.digest] != [file.action.digest]
     hub.clock.unix_s = file.action.expiry_unix_s + 91 * DAY_S
-    forget_what_is_old(hub.worker.outbox.database, hub.worker.outbox.clock)
+    delete_expired_rows(hub.worker.outbox.database, hub.worker.outbox.clock)
     with hub.database.read() as unit:
         assert [record.file for record in unit[GovernanceActionRepository].before(99, 9)] == [anew]
 

@@ -17,7 +17,7 @@ from orchestrator.chain.projection.state import (
     RoundState,
     TaskState,
 )
-from orchestrator.worker.reconciler.rules import payments
+from orchestrator.worker.reconciler.rules import plan_payments
 from tests.chain.world import NO_EXPIRY_UNIX_S, Script, World
 
 
@@ -68,14 +68,14 @@ def require_equal(world: World) -> Ledger:
         assert unopened == {each.node: each.seal for each in view.seals}
         scores = {each.node: each.scores_micronats or () for each in state.votes}
         assert scores == {each.node: each.scores_micronats for each in view.votes if each.committed}
-        assert state.answered(Phase.ATTESTING) == {each.node for each in view.attestations if each.attested}
+        assert state.submitters(Phase.ATTESTING) == {each.node for each in view.attestations if each.attested}
     return ledger
 
 
 def pay(world: World) -> None:
     """Send what the reconciler finds due, until it finds nothing; the contracts must take all of it."""
     now_unix_s = world.reader.head().timestamp_unix_s
-    while due := list(payments(projected(world).get(TaskState, 1), None, now_unix_s)):
+    while due := list(plan_payments(projected(world).get(TaskState, 1), None, now_unix_s)):
         for send in due:
             world.send(send.call)
 

@@ -19,7 +19,7 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import ExecuteAction, Fees
-from orchestrator.chain.rpc_health.endpoint import open_witnesses
+from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
@@ -40,13 +40,13 @@ def as_read(world: World, url: str) -> dict[str, object]:
     """What the parties read; not the indices of logs, which a chain's own logs may move."""
     at, reader = world.deployment, open_reader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
-    (witness,) = open_witnesses(EndpointPool([url]), at, timeout_s=60)
+    (endpoint,) = open_monitored_endpoints(EndpointPool([url]), at, timeout_s=60)
     with pytest.raises(NodeRefusalError, match="no task 99"):
         node.task(99)
     return {
         "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],
         "next block": (reader.is_due(1), reader.seats(1)),
-        "witness": witness.accounts(at.block, at.block + 15),
+        "witness": endpoint.accounts(at.block, at.block + 15),
         "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
         "verifier": ChainSource(url, at).read_task(1),
     }

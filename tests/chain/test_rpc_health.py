@@ -10,10 +10,10 @@ import pytest
 from collegium.chain.client import EndpointPool
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.ports import ChainError
-from orchestrator.chain.rpc_health.assessment import Sighting, judge, sentences
-from orchestrator.chain.rpc_health.endpoint import open_witnesses
-from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S, Witnesses
-from orchestrator.chain.rpc_health.tables import Verdict, last_verdicts
+from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpoints, split_by_severity
+from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
+from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
+from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.database import DatabaseRecords
 from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.world import World
@@ -40,17 +40,17 @@ class Clock:
 class Watch:
     """The service over two endpoints, and what came of it."""
 
-    service: Witnesses
+    service: RpcHealthCheck
     database: DatabaseRecords
     clock: Clock
     avoided: list[str] = field(default_factory=list)
 
-    def look(self) -> tuple[Verdict, ...]:
+    def look(self) -> tuple[EndpointHealth, ...]:
         """What is found when it is time to look again."""
-        self.clock.unix_s += CHECKED_EVERY_S
+        self.clock.unix_s += CHECK_INTERVAL_S
         self.service.run_once()
         with self.database.read() as unit:
-            return last_verdicts(unit)
+            return load_endpoint_health(unit)
 
 
 @pytest.fixture
@@ -72,9 +72,9 @@ def watch_over(database: DatabaseRecords, world: World, *urls: str) -> Watch:
     def avoid(names: Any) -> None:
         avoided[:] = names
 
-    witnesses = open_witnesses(EndpointPool(urls), world.deployment, timeout_s=5)
+    endpoints = open_monitored_endpoints(EndpointPool(urls), world.deployment, timeout_s=5)
     chain_id = world.deployment.chain_id
-    service = Witnesses(database, clock, witnesses, chain_id, CONFIRMATIONS, avoid)
+    service = RpcHealthCheck(database, clock, endpoints, chain_id, CONFIRMATIONS, avoid)
     return Watch(service, database, clock, avoided)
 
 
@@ -149,7 +149,7 @@ def test_a_node_that_lags_or_lies_is_named(
     assert words in caplog.text
     assert (first.fault is not None) is is_disputed, "who is right in a dispute nobody here can say"
     assert watch.avoided == ([] if is_disputed else ["second RPC endpoint"])
-    not_ready, warnings = sentences((first, second))
+    not_ready, warnings = split_by_severity((first, second))
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))
 
 
@@ -175,7 +175,7 @@ def test_it_looks_now_and_then_only(played: World, database: DatabaseRecords) ->
         watch.look()
         seen = len(asked)
         watch.service.run_once()
-        watch.clock.unix_s += CHECKED_EVERY_S - 1
+        watch.clock.unix_s += CHECK_INTERVAL_S - 1
         watch.service.run_once()
         assert len(asked) == seen
         watch.clock.unix_s -= 10_000
@@ -225,8 +225,8 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
 
 
 def test_one_endpoint_alone_is_judged_by_itself() -> None:
-    (verdict,) = judge([Sighting("only", 5, 100)], 5, 1)
+    (verdict,) = assess_endpoints([EndpointProbe("only", 5, 100)], 5, 1)
     assert verdict.fault is None
-    (verdict,) = judge([Sighting("only", 5, error=ChainError("gone"))], 5, 1)
+    (verdict,) = assess_endpoints([EndpointProbe("only", 5, error=ChainError("gone"))], 5, 1)
     assert verdict.fault is not None
-    assert sentences([verdict]) == ((verdict.fault,), ())
+    assert split_by_severity([verdict]) == ((verdict.fault,), ())

@@ -31,13 +31,13 @@ from orchestrator.chain.outbox.rules import (
     call_kind,
     decode_call,
     encode_call,
-    may_ask_again,
+    get_call_subject,
+    is_retry_due,
     message_key,
     retry_delay_s,
-    subject_of,
 )
 from orchestrator.chain.ports import Call, IndexedEvent
-from orchestrator.chain.projection.rules import MAX_FUNDERS, ImpossibleEvent, Ledger
+from orchestrator.chain.projection.rules import MAX_FUNDERS, ImpossibleEventError, Ledger
 from orchestrator.chain.projection.state import (
     PhaseStart,
     Projected,
@@ -45,11 +45,11 @@ from orchestrator.chain.projection.state import (
     RoundState,
     TaskState,
     TreasuryState,
-    key_of_state,
+    build_state_key,
 )
-from orchestrator.rounds.flower.coordinators import wants_coordinator
+from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord
-from orchestrator.worker.reconciler.rules import may_request, payments
+from orchestrator.worker.reconciler.rules import may_request, plan_payments
 from tests.support.orchestrator_rig import signed_action, task_terms
 
 NODES = tuple("0x" + f"{number:040d}" for number in range(1, 6))
@@ -162,13 +162,13 @@ class History(RuleBasedStateMachine):
     @precondition(lambda self: self.open_in(Phase.COMMITTING))
     @rule(node=nodes, digest=digests)
     def commit(self, node: str, digest: str) -> None:
-        if self.present.vote_of(node) is None:
+        if self.present.get_vote(node) is None:
             self.happen(events.Committed(1, self.number, node, digest, "0x"))
 
     @precondition(lambda self: self.open_in(Phase.REVEALING))
     @rule(node=nodes, data=st.data())
     def reveal(self, node: str, data: st.DataObject) -> None:
-        vote = self.present.vote_of(node)
+        vote = self.present.get_vote(node)
         if vote is not None and vote.scores_micronats is None:
             count = len(self.present.proposals)
             given = tuple(data.draw(st.lists(scores, min_size=count, max_size=count)))
@@ -278,7 +278,7 @@ class History(RuleBasedStateMachine):
 
 def ledger_over(*versions: Any) -> Ledger:
     return Ledger(
-        lambda kind, keys: [each for each in versions if type(each) is kind and key_of_state(each) in keys]
+        lambda kind, keys: [each for each in versions if type(each) is kind and build_state_key(each) in keys]
     )
 
 
@@ -300,7 +300,7 @@ def test_events_of_unknown_things_are_impossible() -> None:
         events.Proposed(1, 1, NODES[0], DIGEST, "0x"),
         events.RoundClosed(1, 1, Phase.FINAL, DIGEST, 9),
     ):
-        with pytest.raises(ImpossibleEvent):
+        with pytest.raises(ImpossibleEventError):
             Ledger().apply(IndexedEvent(event, 1, DIGEST, DIGEST, 0), 10)
 
 
@@ -332,9 +332,9 @@ def test_what_keeps_a_round_from_being_requested() -> None:
 def test_a_round_gets_one_coordinator_unless_both_clocks_call_it_late(is_due: bool, now_unix_s: int) -> None:
     in_time = not is_due or now_unix_s <= 100
     failed = FlowerRunRecord(1, 1, 90, status="failed")
-    assert wants_coordinator(open_round(), [], is_due, now_unix_s) == in_time
-    assert wants_coordinator(open_round(), [failed] * 3, is_due, now_unix_s) == (in_time and now_unix_s >= 94)
-    assert not wants_coordinator(
+    assert needs_coordinator(open_round(), [], is_due, now_unix_s) == in_time
+    assert needs_coordinator(open_round(), [failed] * 3, is_due, now_unix_s) == (in_time and now_unix_s >= 94)
+    assert not needs_coordinator(
         open_round(), [failed, replace(failed, status="running")], is_due, now_unix_s
     )
 
@@ -342,9 +342,11 @@ def test_a_round_gets_one_coordinator_unless_both_clocks_call_it_late(is_due: bo
 def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> None:
     staying = task(treasury=TreasuryState(collateral={NODES[0]: 5}))
     left = replace(staying, approved=NODES[1:])
-    assert [each.call for each in payments(left, None, 0)] == [chain.Withdraw(1, NODES[0])]
-    assert [each.call for each in payments(replace(left, rounds_closed=1), None, 0)] == [chain.BookRound(1)]
-    assert [*payments(staying, None, 0), *payments(left, open_round(), 0)] == []
+    assert [each.call for each in plan_payments(left, None, 0)] == [chain.Withdraw(1, NODES[0])]
+    assert [each.call for each in plan_payments(replace(left, rounds_closed=1), None, 0)] == [
+        chain.BookRound(1)
+    ]
+    assert [*plan_payments(staying, None, 0), *plan_payments(left, open_round(), 0)] == []
 
 
 def test_funders_without_end_cost_few_refunds() -> None:
@@ -353,13 +355,13 @@ def test_funders_without_end_cost_few_refunds() -> None:
         ledger.apply(IndexedEvent(events.Funded(1, f"0x{number:040}", 1), 1, DIGEST, DIGEST, number), 0)
     funded = ledger.get(TaskState, 1)
     assert funded.treasury.funded == 2 * MAX_FUNDERS
-    assert list(payments(funded, None, TERMS.appeal_s - 1)) == []
-    assert len(list(payments(funded, None, TERMS.appeal_s))) == MAX_FUNDERS
+    assert list(plan_payments(funded, None, TERMS.appeal_s - 1)) == []
+    assert len(list(plan_payments(funded, None, TERMS.appeal_s))) == MAX_FUNDERS
 
 
 def test_a_payment_that_is_always_refused_is_tried_once_a_day() -> None:
     refused = Intent(1, "key", chain.Claim(1, 1), IntentStatus.REFUSED, attempts=99, changed_unix_s=0)
-    assert [may_ask_again(refused, now_unix_s) for now_unix_s in (86_399, 86_400)] == [False, True]
+    assert [is_retry_due(refused, now_unix_s) for now_unix_s in (86_399, 86_400)] == [False, True]
 
 
 def test_delays_between_attempts_only_grow_and_stay_bounded() -> None:
@@ -430,7 +432,7 @@ calls = messages | st.one_of(
 def test_a_call_survives_the_outbox(call: Call) -> None:
     kind = call_kind(call)
     assert decode_call(kind, encode_call(call)) == call
-    assert subject_of(call).kind == kind
+    assert get_call_subject(call).kind == kind
 
 
 @given(first=messages, second=messages)

@@ -25,8 +25,8 @@ from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedRecords, WorkerLease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
-from orchestrator.rounds.flower.coordinators import Coordinators
-from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.rounds.flower.coordinators import CoordinatorRuns
+from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
 from orchestrator.web.access.throttle import Limits
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
@@ -91,7 +91,7 @@ class FlowerDouble:
     def status(self, run_id: str) -> RunStatus:
         """Where a run stands."""
         if run_id not in self.statuses:
-            raise FlowerRunNotFound(f"run {run_id} is not known")
+            raise FlowerRunNotFoundError(f"run {run_id} is not known")
         return self.statuses[run_id]
 
 
@@ -223,7 +223,7 @@ class Rig:
                 database, self.chain, self.clock, starts_coordinators=True, treasury=DEPLOYMENT.treasury
             ),
             outbox=OutboxProcessor(database, lane, self.chain, self.clock, RULES),
-            coordinators=Coordinators(database, flower, self.clock, follow_every_s=10),
+            coordinators=CoordinatorRuns(database, flower, self.clock, follow_every_s=10),
             anchoring=self.anchoring,
             poll_s=0.01,
             metrics=WorkerMetrics(self.database, self.chain),

@@ -154,7 +154,7 @@ class Setting:
         assert intent.sender is not None
         assert intent.nonce is not None
         with self.database.read() as unit:
-            return unit[OutboxRepository].transactions_of(intent.sender, intent.nonce)
+            return unit[OutboxRepository].list_transactions(intent.sender, intent.nonce)
 
     def _is_settled(self) -> bool:
         with self.database.read() as unit:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
-from orchestrator.chain.outbox.service import enqueue_after
+from orchestrator.chain.outbox.service import enqueue_with_existing
 from orchestrator.chain.ports import NodeMessageCall, RelayApproval, RoundMessageCall
 from orchestrator.common.clock import DAY_S
 from orchestrator.common.errors import TooManyRequests
@@ -28,16 +28,16 @@ class GasAllowance:
     def enqueue(
         self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
     ) -> Intent:
-        """As ``enqueue_after``, for a node and at its cost.
+        """As ``enqueue_with_existing``, for a node and at its cost.
 
         Raises:
             TooManyRequests: nothing more is paid for the node today.
             Conflict: another call has the key.
         """
-        if (known is not None and not known.may_be_asked_again) or _is_free(unit, known, call):
-            return enqueue_after(unit, known, key, call, now_unix_s)
+        if (known is not None and not known.can_requeue) or _is_free(unit, known, call):
+            return enqueue_with_existing(unit, known, key, call, now_unix_s)
         self._check(unit, call.message.node, now_unix_s)
-        intent = enqueue_after(unit, known, key, call, now_unix_s)
+        intent = enqueue_with_existing(unit, known, key, call, now_unix_s)
         unit[OutboxRepository].charge(intent)
         return intent
 

@@ -9,7 +9,7 @@ from orchestrator.chain.outbox.rules import Intent, call_kind
 
 
 @contextmanager
-def about(*intents: Intent) -> Iterator[None]:
+def log_context(*intents: Intent) -> Iterator[None]:
     """The log's lines in the block are about one intent or several, and so about what caused them."""
     facts: dict[str, object] = {}
     if len(intents) == 1:
@@ -22,7 +22,7 @@ def about(*intents: Intent) -> Iterator[None]:
         yield
 
 
-def named(intents: Sequence[Intent]) -> str:
-    """The first of some intents by number and key, and how many more there are; ``about`` names them all."""
+def describe_intents(intents: Sequence[Intent]) -> str:
+    """The first of some intents by number and key, and how many more there are; ``log_context`` names them all."""
     more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
     return f"intent {intents[0].id} ({intents[0].key}){more}"

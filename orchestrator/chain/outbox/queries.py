@@ -16,8 +16,8 @@ from orchestrator.chain.outbox.rules import (
     Slot,
     decode_call,
     encode_call,
-    queued_again,
-    subject_of,
+    get_call_subject,
+    reset_to_queued,
 )
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.chain.ports import Call, Fees, SignedTransaction
@@ -26,7 +26,9 @@ from orchestrator.database import Repository
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))
 _ERROR_LENGTH = 500
-_CHANGING = tuple(field.name for field in fields(Intent) if field.name not in ("id", "key", "call", "status"))
+_MUTABLE_FIELDS = tuple(
+    field.name for field in fields(Intent) if field.name not in ("id", "key", "call", "status")
+)
 """Fields of an intent that are stored as they are, each in the column of its name."""
 _APPROVAL = "approval"
 # Not by the ORM, which takes several times as long for a row.
@@ -47,7 +49,7 @@ class OutboxRepository(Repository):
         """Queue a new intent. The key must be new."""
         intent = Intent(0, key, call, IntentStatus.QUEUED, 1, now_unix_s, correlation_id=correlation_id)
         fixed = {"key": key, "payload": encode_call(call), "created_unix_s": now_unix_s, "is_charged": False}
-        values = _values(intent) | vars(subject_of(call, round_number)) | fixed
+        values = _values(intent) | vars(get_call_subject(call, round_number)) | fixed
         # What else waits to be written (rows of the audit log) can be written all at once later.
         with self._session.no_autoflush:
             return replace(intent, id=self._session.execute(_ADD, values).scalar_one())
@@ -85,10 +87,10 @@ class OutboxRepository(Repository):
             .order_by(IntentRow.sender, IntentRow.nonce, IntentRow.position)
         )
         found = list(self._session.scalars(query))
-        transactions = self._transactions({_place(row) for row in found})
+        transactions = self._transactions({_slot_key(row) for row in found})
         return [
-            Slot(*place, tuple(map(_intent, rows)), tuple(transactions.get(place, ())))
-            for place, rows in groupby(found, key=_place)
+            Slot(*slot_key, tuple(map(_intent, rows)), tuple(transactions.get(slot_key, ())))
+            for slot_key, rows in groupby(found, key=_slot_key)
         ]
 
     def settled_from_block(self, block_number: int) -> list[Intent]:
@@ -117,7 +119,7 @@ class OutboxRepository(Repository):
         )
         return [_intent(row) for row in self._session.scalars(query)]
 
-    def gas_of_rounds(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
+    def gas_by_round(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
         """Gas used per kind of call, for each round from ``first`` to ``last`` that used any."""
         query = (
             select(IntentRow.round, IntentRow.kind, func.sum(IntentRow.gas_used))
@@ -174,11 +176,11 @@ class OutboxRepository(Repository):
             TransactionRow(sender=sender, signed_unix_s=now_unix_s, **signed, **vars(transaction.fees))
         )
 
-    def transactions_of(self, sender: str, nonce: int) -> tuple[SignedTransaction, ...]:
+    def list_transactions(self, sender: str, nonce: int) -> tuple[SignedTransaction, ...]:
         """All transactions signed for a slot, oldest first."""
         return tuple(self._transactions({(sender, nonce)}).get((sender, nonce), ()))
 
-    def forget_transactions(self, sender: str, nonce: int) -> None:
+    def delete_transactions(self, sender: str, nonce: int) -> None:
         """Drop the transactions of a slot that can never be mined."""
         self._session.execute(
             delete(TransactionRow).where(TransactionRow.sender == sender, TransactionRow.nonce == nonce)
@@ -190,10 +192,12 @@ class OutboxRepository(Repository):
             select(func.max(TransactionRow.nonce)).where(TransactionRow.sender == sender)
         )
 
-    def _transactions(self, places: set[tuple[str, int]]) -> dict[tuple[str, int], list[SignedTransaction]]:
+    def _transactions(
+        self, slot_keys: set[tuple[str, int]]
+    ) -> dict[tuple[str, int], list[SignedTransaction]]:
         query = (
             select(TransactionRow)
-            .where(tuple_(TransactionRow.sender, TransactionRow.nonce).in_(sorted(places)))
+            .where(tuple_(TransactionRow.sender, TransactionRow.nonce).in_(sorted(slot_keys)))
             .order_by(TransactionRow.id)
         )
         found: dict[tuple[str, int], list[SignedTransaction]] = {}
@@ -208,7 +212,7 @@ class OutboxRepository(Repository):
     ) -> Intent:
         """Queue an intent again that was refused or went astray, with a new call, for whoever asks now."""
         again = replace(
-            queued_again(intent, now_unix_s),
+            reset_to_queued(intent, now_unix_s),
             call=call,
             attempts=intent.attempts + 1,
             correlation_id=correlation_id,
@@ -251,18 +255,18 @@ class OutboxRepository(Repository):
 def _values(intent: Intent) -> dict[str, Any]:
     """What may change of an intent, by column."""
     error = None if intent.error is None else intent.error[:_ERROR_LENGTH]
-    return {name: getattr(intent, name) for name in _CHANGING} | {
+    return {name: getattr(intent, name) for name in _MUTABLE_FIELDS} | {
         "status": intent.status.value,
         "error": error,
     }
 
 
 def _intent(row: IntentRow) -> Intent:
-    changing = {name: getattr(row, name) for name in _CHANGING}
+    changing = {name: getattr(row, name) for name in _MUTABLE_FIELDS}
     return Intent(row.id, row.key, decode_call(row.kind, row.payload), IntentStatus(row.status), **changing)
 
 
-def _place(row: IntentRow) -> tuple[str, int]:
+def _slot_key(row: IntentRow) -> tuple[str, int]:
     assert row.sender is not None, "what is in flight has a slot"
     assert row.nonce is not None, "what is in flight has a slot"
     return row.sender, row.nonce

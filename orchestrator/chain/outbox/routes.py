@@ -7,7 +7,7 @@ from fastapi import APIRouter, Path, Query
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import NotFound
 from orchestrator.common.pages import NEWEST, Page
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -33,7 +33,9 @@ def list_intents(
     before = paging.number(listing, NEWEST)
     with services.database.read() as unit:
         found = unit[OutboxRepository].newest_before(before, paging.limit + 1, status=status, task=task)
-    return listing.answer(Page.of(found, paging.limit, lambda intent: (intent.id,)).shown_as(intent_view))
+    return listing.answer(
+        Page.of(found, paging.limit, lambda intent: (intent.id,)).shown_as(build_intent_response)
+    )
 
 
 @router.get("/{intent}", operation_id="get_intent")
@@ -47,4 +49,4 @@ def get_intent(
         found = unit[OutboxRepository].by_id(intent)
     if found is None:
         raise NotFound(f"there is no intent {intent}")
-    return intent_view(found)
+    return build_intent_response(found)

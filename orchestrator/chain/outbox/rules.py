@@ -34,11 +34,11 @@ UNSENT = frozenset({IntentStatus.SIGNED, IntentStatus.REORGED})
 """Signed, and still to be broadcast."""
 IN_FLIGHT = UNSENT | {IntentStatus.SENT, IntentStatus.RESENT}
 """Signed, and not in a block."""
-COMING_BACK = frozenset({IntentStatus.REORGED, IntentStatus.RESENT})
+AWAITING_REINCLUSION = frozenset({IntentStatus.REORGED, IntentStatus.RESENT})
 """Taken out of its block by a reorganisation, and not in another yet."""
-LONGEST_RETRY_S = 30
+MAX_RETRY_DELAY_S = 30
 
-LONGEST_PAYMENT_RETRY_S = 24 * 3600
+MAX_PAYMENT_RETRY_DELAY_S = 24 * 3600
 """A token may refuse a payee for ever, and no round waits for a payment."""
 
 MAX_REVERTS = 3
@@ -78,12 +78,12 @@ class Intent:
         return self.status in (IntentStatus.MINED, IntentStatus.FINAL)
 
     @property
-    def may_be_asked_again(self) -> bool:
+    def can_requeue(self) -> bool:
         """Whether it can be queued anew. If a reorganisation lets the first try succeed, no harm is done."""
         return self.status is IntentStatus.REFUSED
 
     @property
-    def nobody_sends_again(self) -> bool:
+    def is_one_shot(self) -> bool:
         """Whether it is signed once, by a node or the council: nobody asks for it again if it is refused.
 
         The hub looks at its own calls again, nodes at what they owe in a round.
@@ -115,13 +115,13 @@ class Slot:
         return next(each for each in self.transactions if each.hash == wanted)
 
 
-def queued_again(intent: Intent, now_unix_s: int) -> Intent:
+def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
     """An intent that has left its slot and waits for a new transaction; the gas that it took is kept."""
-    anew = Intent(intent.id, intent.key, intent.call, IntentStatus.QUEUED, intent.attempts, now_unix_s)
-    return replace(anew, gas_used=intent.gas_used, correlation_id=intent.correlation_id)
+    fresh = Intent(intent.id, intent.key, intent.call, IntentStatus.QUEUED, intent.attempts, now_unix_s)
+    return replace(fresh, gas_used=intent.gas_used, correlation_id=intent.correlation_id)
 
 
-def reorganised(intent: Intent, now_unix_s: int) -> Intent:
+def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
     """A settled intent whose block left the chain: its bytes are to be sent again.
 
     The gas of a transaction is counted when it settles, which it does again.
@@ -146,15 +146,15 @@ def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | No
     """
     if market.base_fee_wei <= paid.max_wei and market.tip_wei <= paid.tip_wei:
         return None
-    least = Fees(_stepped(paid.max_wei), _stepped(paid.tip_wei))
-    tip_wei = max(least.tip_wei, market.tip_wei)
-    fees_wei = min(max(least.max_wei, 2 * market.base_fee_wei + tip_wei), max_wei)
+    minimum = Fees(_bump_fee(paid.max_wei), _bump_fee(paid.tip_wei))
+    tip_wei = max(minimum.tip_wei, market.tip_wei)
+    fees_wei = min(max(minimum.max_wei, 2 * market.base_fee_wei + tip_wei), max_wei)
     fees = Fees(fees_wei, min(tip_wei, fees_wei))
-    is_enough = fees.max_wei >= max(least.max_wei, market.base_fee_wei) and fees.tip_wei >= least.tip_wei
+    is_enough = fees.max_wei >= max(minimum.max_wei, market.base_fee_wei) and fees.tip_wei >= minimum.tip_wei
     return fees if is_enough else None
 
 
-def _stepped(wei: int) -> int:
+def _bump_fee(wei: int) -> int:
     """An eighth more, and at least one."""
     return wei + max(1, -(-wei // 8))
 
@@ -189,7 +189,7 @@ def decode_call(kind: str, fields: dict[str, Any]) -> Call:
     return call
 
 
-def subject_of(call: Call, open_round: int | None = None) -> CallSubject:
+def get_call_subject(call: Call, open_round: int | None = None) -> CallSubject:
     """What a call is about; ``open_round`` is the round that a request or an advance belongs to."""
     about = call.file.action.call if isinstance(call, chain.ExecuteAction) else getattr(call, "message", call)
     fields = vars(about)
@@ -211,20 +211,22 @@ def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
     return f"{call_kind(call)}:{message.task}:{message.round}:{message.context}:{message.node}"
 
 
-def may_ask_again(intent: Intent, now_unix_s: int) -> bool:
+def is_retry_due(intent: Intent, now_unix_s: int) -> bool:
     """Whether a refused intent may be queued again: ever more slowly, so that a firm no costs little."""
-    longest_s = LONGEST_PAYMENT_RETRY_S if isinstance(intent.call, chain.TreasuryCall) else LONGEST_RETRY_S
-    delay_s = retry_delay_s(intent.attempts, longest_s)
-    return intent.may_be_asked_again and has_elapsed(delay_s, intent.changed_unix_s, now_unix_s)
+    max_delay_s = (
+        MAX_PAYMENT_RETRY_DELAY_S if isinstance(intent.call, chain.TreasuryCall) else MAX_RETRY_DELAY_S
+    )
+    delay_s = retry_delay_s(intent.attempts, max_delay_s)
+    return intent.can_requeue and has_elapsed(delay_s, intent.changed_unix_s, now_unix_s)
 
 
-def retry_delay_s(attempts: int, longest_s: int = LONGEST_RETRY_S) -> int:
+def retry_delay_s(attempts: int, max_delay_s: int = MAX_RETRY_DELAY_S) -> int:
     """Seconds to wait after that many attempts: doubling, from one second on."""
-    return min(1 << min(max(attempts - 1, 0), longest_s.bit_length()), longest_s)
+    return min(1 << min(max(attempts - 1, 0), max_delay_s.bit_length()), max_delay_s)
 
 
-def intent_view(intent: Intent) -> IntentResponse:
+def build_intent_response(intent: Intent) -> IntentResponse:
     """What may be shown of an intent."""
     return IntentResponse.from_source(
-        intent, intent=intent.id, final=intent.is_final, **vars(subject_of(intent.call))
+        intent, intent=intent.id, final=intent.is_final, **vars(get_call_subject(intent.call))
     )

@@ -8,19 +8,19 @@ from typing import cast
 
 from collegium.system.waits import has_elapsed
 from contracts.api.ledger import IntentStatus
-from orchestrator.chain.outbox.logs import about, named
+from orchestrator.chain.outbox.logs import describe_intents, log_context
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import (
-    COMING_BACK,
+    AWAITING_REINCLUSION,
     MAX_REVERTS,
     UNSENT,
     Intent,
     Slot,
     call_kind,
-    queued_again,
-    reorganised,
+    get_call_subject,
+    mark_reorganised,
     replacement_fees,
-    subject_of,
+    reset_to_queued,
 )
 from orchestrator.chain.ports import (
     Call,
@@ -47,8 +47,8 @@ from orchestrator.events.rules import Announcement
 
 _REBROADCAST_S = 5
 _MAX_FAILURES = 3
-_FINALISED_IN_A_PASS = 500
-_MAX_IN_A_BATCH = 100
+_MAX_FINALISED_PER_PASS = 500
+_MAX_BATCH_SIZE = 100
 
 logger = logging.getLogger(__name__)
 
@@ -61,21 +61,23 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
     Raises:
         Conflict: another call has the key.
     """
-    return enqueue_after(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
+    return enqueue_with_existing(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
 
 
-def enqueue_after(unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int) -> Intent:
+def enqueue_with_existing(
+    unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int
+) -> Intent:
     """As ``enqueue``, where the key's intent, if there is one, was read in the same unit. Raises Conflict."""
     if known is None:
         return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
-    if known.may_be_asked_again:
+    if known.can_requeue:
         return unit[OutboxRepository].requeue(known, call, now_unix_s, correlation_id())
     if known.call == call:
         return known
     raise Conflict("another request of the same kind was recorded before this one")
 
 
-class _NotYet(Exception):
+class _DeferredError(Exception):
     """An intent waits for others to come back into a block."""
 
 
@@ -110,9 +112,12 @@ class OutboxProcessor:
         """
         with self.database.read() as unit:
             slots, queued = unit[OutboxRepository].open_slots(), unit[OutboxRepository].queued()
-        jobs = self._jobs_of_slots(slots)
+        jobs = self._build_slot_jobs(slots)
         # What rounds wait for goes first: the messages of members outside of them hold nobody up.
-        groups = [list(filter(_may_share, queued)), *([each] for each in queued if not _may_share(each))]
+        groups = [
+            list(filter(_is_batchable, queued)),
+            *([each] for each in queued if not _is_batchable(each)),
+        ]
         jobs += [_Job(group, partial(self._start, group)) for group in groups if group]
         moved = self._work(jobs)
         if finalises:
@@ -123,7 +128,7 @@ class OutboxProcessor:
         """Do every job, although some fail; whether any moved something."""
         moved, failures = False, 0
         for job in jobs:
-            with about(*job.intents):
+            with log_context(*job.intents):
                 try:
                     moved |= job.work()
                 except ChainError as error:
@@ -134,13 +139,13 @@ class OutboxProcessor:
                 except Conflict as error:
                     # Another worker moved it first; the next pass sees its new state.
                     logger.info("the outbox looks again: %s", error)
-                except _NotYet as error:
+                except _DeferredError as error:
                     logger.info("the outbox waits: %s", error)
         return moved
 
     # --- what is in flight
 
-    def _jobs_of_slots(self, slots: Sequence[Slot]) -> list[_Job]:
+    def _build_slot_jobs(self, slots: Sequence[Slot]) -> list[_Job]:
         """Slots of another account are from before the relayer's key was changed; they are followed too."""
         own = [slot for slot in slots if slot.sender == self.lane.sender]
         jobs = [
@@ -159,11 +164,11 @@ class OutboxProcessor:
         """Settle a slot, or broadcast its bytes (again); ``mined_nonce`` None: of another account."""
         if (mined_nonce is None or slot.nonce < mined_nonce) and self._settle(slot):
             return True
-        if slot.status in UNSENT or self._is_to_be_sent_again(slot.current):
+        if slot.status in UNSENT or self._should_rebroadcast(slot.current):
             if mined_nonce is not None and slot.nonce < mined_nonce:
                 # In vain; and of several endpoints, one that takes everything would not say so.
                 self._sent_unix_s[slot.current.hash] = self.clock.now_unix_s()
-                self._look_after_lost_nonce(slot)
+                self._handle_used_nonce(slot)
                 return False
             # A node may have forgotten it, or this process never sent it: the same bytes, or others that
             # pay more, at the same nonce.
@@ -208,14 +213,14 @@ class OutboxProcessor:
             if nonce in waiting:
                 continue
             with self.database.read() as unit:
-                transactions = unit[OutboxRepository].transactions_of(self.lane.sender, nonce)
-            if transactions and self._is_to_be_sent_again(transactions[-1]):
+                transactions = unit[OutboxRepository].list_transactions(self.lane.sender, nonce)
+            if transactions and self._should_rebroadcast(transactions[-1]):
                 logger.warning("nonce %d of %s is missing: its bytes are sent again", nonce, self.lane.sender)
                 self.lane.broadcast(transactions[-1])
                 self._sent_unix_s[transactions[-1].hash] = self.clock.now_unix_s()
         return False
 
-    def _is_to_be_sent_again(self, transaction: SignedTransaction) -> bool:
+    def _should_rebroadcast(self, transaction: SignedTransaction) -> bool:
         last_sent_unix_s = self._sent_unix_s.get(transaction.hash)
         return last_sent_unix_s is None or has_elapsed(
             _REBROADCAST_S, last_sent_unix_s, self.clock.now_unix_s()
@@ -226,10 +231,10 @@ class OutboxProcessor:
         now_unix_s = self.clock.now_unix_s()
         self._sent_unix_s[slot.current.hash] = now_unix_s
         try:
-            with span("outbox.send", _in_traces(slot)):
+            with span("outbox.send", _span_attributes(slot)):
                 self.lane.broadcast(slot.current)
         except NonceUsedError:
-            self._look_after_lost_nonce(slot)
+            self._handle_used_nonce(slot)
             return
         except ChainError:
             # Another of the slot's transactions may wait there, and pays more.
@@ -243,10 +248,10 @@ class OutboxProcessor:
             ]
             with self.database.write() as unit:
                 unit[OutboxRepository].save_all(sent, slot.status)
-            with about(*sent):
-                logger.info("%s: sent as %s", named(sent), slot.current.hash)
+            with log_context(*sent):
+                logger.info("%s: sent as %s", describe_intents(sent), slot.current.hash)
 
-    def _look_after_lost_nonce(self, slot: Slot) -> None:
+    def _handle_used_nonce(self, slot: Slot) -> None:
         """A transaction with the slot's nonce is in a block: one of its own, or another program's."""
         if self._settle(slot):
             return
@@ -258,8 +263,8 @@ class OutboxProcessor:
         logger.warning("nonce %d of %s is lost for good: signed anew", slot.nonce, slot.sender)
         with self.database.write() as unit:
             for intent in slot.intents:
-                unit[OutboxRepository].save(queued_again(intent, self.clock.now_unix_s()), intent.status)
-            unit[OutboxRepository].forget_transactions(slot.sender, slot.nonce)
+                unit[OutboxRepository].save(reset_to_queued(intent, self.clock.now_unix_s()), intent.status)
+            unit[OutboxRepository].delete_transactions(slot.sender, slot.nonce)
 
     def _settle(self, slot: Slot) -> bool:
         """Note what became of the intents, if one of the slot's transactions was mined; whether one was."""
@@ -269,7 +274,7 @@ class OutboxProcessor:
         now_unix_s = self.clock.now_unix_s()
         for transaction in slot.transactions:
             self._sent_unix_s.pop(transaction.hash, None)
-        shares = _shares(receipt.gas_used, len(slot.intents))
+        shares = _split_evenly(receipt.gas_used, len(slot.intents))
         mined = [
             replace(
                 intent,
@@ -282,17 +287,17 @@ class OutboxProcessor:
             )
             for intent, gas in zip(slot.intents, shares, strict=True)
         ]
-        reasons = {intent.id: _reason(receipt, slot, intent) for intent in mined}
+        reasons = {intent.id: _failure_reason(receipt, slot, intent) for intent in mined}
         taken = [each for each in mined if reasons[each.id] is None]
         with self.database.write() as unit:
             unit[OutboxRepository].save_all(taken, slot.status)
             for intent in mined:
                 if (reason := reasons[intent.id]) is not None:
-                    with about(intent):
+                    with log_context(intent):
                         _save_failure(unit, intent, slot.status, reason)
         if taken:
-            with about(*taken):
-                logger.info("%s: in block %d", named(taken), receipt.block_number)
+            with log_context(*taken):
+                logger.info("%s: in block %d", describe_intents(taken), receipt.block_number)
         return True
 
     # --- what waits
@@ -304,26 +309,26 @@ class OutboxProcessor:
             if (slot := self._store(batch, intents)) is not None:
                 self._send(slot)
             done = {*batch.taken, *batch.refused}
-            intents = [intent for place, intent in enumerate(intents) if place not in done]
+            intents = [intent for index, intent in enumerate(intents) if index not in done]
         return True
 
     def _sign(self, intents: Sequence[Intent]) -> SignedBatch:
         if len(intents) > 1:
-            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MAX_IN_A_BATCH]]
+            calls = [cast(RoundMessageCall, intent.call) for intent in intents[:_MAX_BATCH_SIZE]]
             return self.lane.sign_batch(calls, self._next_nonce())
         (intent,) = intents
         try:
             return SignedBatch(self.lane.sign(intent.call, self._next_nonce()), (0,), {})
         except ContractRevertError as error:
-            if intent.nobody_sends_again and self._is_reorganising():
+            if intent.is_one_shot and self._is_reorganising():
                 # What it builds on, its task for one, may have left the chain and not be back yet.
-                raise _NotYet(f"{intent.key} is not taken now: {error.reason}") from error
+                raise _DeferredError(f"{intent.key} is not taken now: {error.reason}") from error
             return SignedBatch(None, (), {0: error.reason})
 
     def _is_reorganising(self) -> bool:
         """Whether something is coming back, or the last indexed block has left the chain unnoticed."""
         with self.database.read() as unit:
-            if any(slot.status in COMING_BACK for slot in unit[OutboxRepository].open_slots()):
+            if any(slot.status in AWAITING_REINCLUSION for slot in unit[OutboxRepository].open_slots()):
                 return True
             last = unit[ProjectionRepository].last_block()
         return last is not None and self.reader.block(last.number).hash != last.hash
@@ -333,7 +338,7 @@ class OutboxProcessor:
         transaction, now_unix_s = batch.transaction, self.clock.now_unix_s()
         signed = [
             replace(
-                intents[place],
+                intents[index],
                 status=IntentStatus.SIGNED,
                 changed_unix_s=now_unix_s,
                 sender=self.lane.sender,
@@ -341,13 +346,13 @@ class OutboxProcessor:
                 position=position,
                 transaction_hash=transaction.hash,
             )
-            for position, place in enumerate(batch.taken)
+            for position, index in enumerate(batch.taken)
             if transaction is not None
         ]
         with self.database.write() as unit:
-            for place, reason in batch.refused.items():
+            for index, reason in batch.refused.items():
                 # Nothing was sent, so nothing can change this.
-                ended = replace(intents[place], is_final=True, changed_unix_s=now_unix_s)
+                ended = replace(intents[index], is_final=True, changed_unix_s=now_unix_s)
                 _refuse(unit, ended, reason, IntentStatus.QUEUED)
             if transaction is None:
                 return None
@@ -369,10 +374,10 @@ class OutboxProcessor:
     def _finalise(self) -> None:
         """Make final what is deep enough, if its block is still the chain's."""
         with self.database.read() as unit:
-            pending = unit[OutboxRepository].to_finalise(self._final_block(), _FINALISED_IN_A_PASS)
+            pending = unit[OutboxRepository].to_finalise(self._final_block(), _MAX_FINALISED_PER_PASS)
         # A batch's intents share their receipt.
-        receipt_of = cache(self.lane.receipt)
-        after = [(each, self._finalised(each, receipt_of(each.transaction_hash))) for each in pending]
+        get_receipt = cache(self.lane.receipt)
+        after = [(each, self._finalised(each, get_receipt(each.transaction_hash))) for each in pending]
         if after:
             with self.database.write() as unit:
                 for status in IntentStatus:
@@ -383,15 +388,15 @@ class OutboxProcessor:
     def _finalised(self, intent: Intent, receipt: Receipt | None) -> Intent:
         now_unix_s = self.clock.now_unix_s()
         if receipt is None or receipt.block_hash != intent.block_hash:
-            with about(intent):
+            with log_context(intent):
                 logger.warning("intent %d (%s) left its block", intent.id, intent.key)
-            return reorganised(intent, now_unix_s)
+            return mark_reorganised(intent, now_unix_s)
         if intent.status is IntentStatus.REFUSED:
             return replace(intent, is_final=True)
         return replace(intent, status=IntentStatus.FINAL, changed_unix_s=now_unix_s, is_final=True)
 
 
-def _in_traces(slot: Slot) -> dict[str, Attribute]:
+def _span_attributes(slot: Slot) -> dict[str, Attribute]:
     return {
         "collegium.intents": [intent.id for intent in slot.intents],
         "collegium.kinds": [call_kind(intent.call) for intent in slot.intents],
@@ -402,7 +407,7 @@ def _in_traces(slot: Slot) -> dict[str, Attribute]:
 
 def _refuse(unit: UnitOfWork, intent: Intent, reason: str, expected: IntentStatus) -> None:
     refused = replace(intent, status=IntentStatus.REFUSED, error=reason)
-    subject = subject_of(intent.call)
+    subject = get_call_subject(intent.call)
     logger.warning("intent %d (%s) is refused: %s", intent.id, intent.key, reason)
     facts = {"kind": subject.kind, "reason": reason}
     unit[OutboxRepository].save(refused, expected)
@@ -412,19 +417,19 @@ def _refuse(unit: UnitOfWork, intent: Intent, reason: str, expected: IntentStatu
     )
 
 
-def _may_share(intent: Intent) -> bool:
+def _is_batchable(intent: Intent) -> bool:
     """What did not get through in a batch goes alone, so that its own estimate says why."""
     return isinstance(intent.call, RoundMessageCall) and intent.attempts == 1
 
 
-def _reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
+def _failure_reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
     """Why a mined transaction had no effect for an intent; empty where only trying alone can tell."""
     assert intent.position is not None, "what is in a slot has a place there"
     if receipt.succeeded:
         return receipt.skipped.get(intent.position)
     may_be_tried_alone = len(slot.intents) > 1 or (
         # After a reorganisation it may have come back before what it builds on, if that went past the hub.
-        intent.nobody_sends_again and intent.attempts < MAX_REVERTS
+        intent.is_one_shot and intent.attempts < MAX_REVERTS
     )
     return "" if may_be_tried_alone else "reverted in its block"
 
@@ -432,13 +437,13 @@ def _reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
 def _save_failure(unit: UnitOfWork, mined: Intent, expected: IntentStatus, reason: str) -> None:
     if reason == "":
         logger.warning("intent %d (%s) did not get through: tried again alone", mined.id, mined.key)
-        alone = queued_again(mined, mined.changed_unix_s)
+        alone = reset_to_queued(mined, mined.changed_unix_s)
         unit[OutboxRepository].save(replace(alone, attempts=mined.attempts + 1), expected)
     else:
         _refuse(unit, mined, reason, expected)
 
 
-def _shares(total: int, parts: int) -> list[int]:
+def _split_evenly(total: int, parts: int) -> list[int]:
     """A total in equal whole parts; the first takes what is left over."""
     share, rest = divmod(total, parts)
     return [share + rest, *[share] * (parts - 1)]

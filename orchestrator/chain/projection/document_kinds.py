@@ -44,7 +44,7 @@ class Label(StrEnum):
     """The aggregate of a final round."""
 
 
-def labels_of(value: state.Projected) -> Iterator[tuple[Label, str]]:
+def extract_labels(value: state.Projected) -> Iterator[tuple[Label, str]]:
     """What a value is found by beside its key."""
     match value:
         case state.TaskState():

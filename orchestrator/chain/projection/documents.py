@@ -26,8 +26,8 @@ from sqlalchemy import (
 )
 from sqlalchemy.orm import Session
 
-from orchestrator.chain.projection.document_kinds import KINDS, Label, labels_of
-from orchestrator.chain.projection.state import Projected, key_of_state
+from orchestrator.chain.projection.document_kinds import KINDS, Label, extract_labels
+from orchestrator.chain.projection.state import Projected, build_state_key
 from orchestrator.chain.projection.tables import DOCUMENTS, LABELS
 from orchestrator.common.errors import RecordsUnavailable
 
@@ -63,17 +63,17 @@ class DocumentStore:
         rows = self._session.execute(query.where(current)).all()
         for kind in kinds:
             bodies = {key: body for name, key, body in rows if name == KINDS[kind]}
-            self._in_memory[kind] = dict(zip(bodies, _parsed(kind, bodies.values()), strict=True))
+            self._in_memory[kind] = dict(zip(bodies, _parse(kind, bodies.values()), strict=True))
 
     def get(self, kind: type[Body], key: str) -> Body | None:
         """The current version of a key."""
-        return next(iter(self.of_keys(kind, [key])), None)
+        return next(iter(self.get_many(kind, [key])), None)
 
-    def of_keys(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
+    def get_many(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
         """The current versions of some keys, as far as there are any, by key."""
-        if (kept := self._in_memory.get(kind)) is not None:
-            return [kept[key] for key in sorted(kept.keys() & set(keys))]
-        return _parsed(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
+        if (cached := self._in_memory.get(kind)) is not None:
+            return [cached[key] for key in sorted(cached.keys() & set(keys))]
+        return _parse(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
 
     def find(
         self,
@@ -93,14 +93,14 @@ class DocumentStore:
             for label, value in (labels or {}).items()
             if value is not None
         ]
-        if not labelled and under is None and (kept := self._in_memory.get(kind)) is not None:
-            return [body for key, body in kept.items() if key > after][:limit]
+        if not labelled and under is None and (cached := self._in_memory.get(kind)) is not None:
+            return [body for key, body in cached.items() if key > after][:limit]
         if labelled:
             keys = intersect(*labelled).order_by("key").limit(limit).subquery()
             query = select(_body(keys.c.key)).select_from(keys).order_by(keys.c.key)
         else:
             query = _CURRENT.where(_within(DOCUMENTS.c.key, under, after)).limit(limit)
-        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
+        return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def has(self, label: Label, value: str) -> bool:
         """Whether any document has a label with that value."""
@@ -111,9 +111,9 @@ class DocumentStore:
         """The current versions of the documents that got a label last, newest first."""
         keys = _keys(kind, label, value).where(_within(LABELS.c.key, under))
         query = keys.with_only_columns(_body(LABELS.c.key)).order_by(LABELS.c.block.desc(), LABELS.c.key)
-        return _parsed(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
+        return _parse(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
 
-    def backwards(
+    def find_newest_page(
         self, kind: type[Body], label: Label, value: str, *, under: str | None, after: str | None, limit: int
     ) -> list[Body]:
         """A page of the documents with a label, from the last that got it to the first; after a key."""
@@ -125,14 +125,16 @@ class DocumentStore:
             )
         page = keys.order_by(LABELS.c.block.desc(), LABELS.c.key.desc()).limit(limit).subquery()
         query = select(_body(page.c.key)).select_from(page).order_by(page.c.block.desc(), page.c.key.desc())
-        return _parsed(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
+        return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
-    def values_of(self, label: Label, *, under: str) -> frozenset[str]:
+    def label_values(self, label: Label, *, under: str) -> frozenset[str]:
         """A label's values at the keys that begin with a part."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
-    def labelled(self, *labels: Label, values: Collection[str] | None = None) -> list[tuple[str, str, str]]:
+    def list_labels(
+        self, *labels: Label, values: Collection[str] | None = None
+    ) -> list[tuple[str, str, str]]:
         """Return label, key and value of some labels, optionally only with some values; reads no document."""
         query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(LABELS.c.label.in_(labels))
         query = query if values is None else query.where(LABELS.c.value.in_(values))
@@ -148,9 +150,9 @@ class DocumentStore:
         bodies: dict[tuple[str, str], dict[int, object]] = {}
         labels: dict[tuple[str, str, str, str], int] = {}
         for state in states:
-            kind, key = KINDS[type(state)], key_of_state(state)
+            kind, key = KINDS[type(state)], build_state_key(state)
             bodies.setdefault((kind, key), {})[state.changed_block] = state
-            for label, value in labels_of(state):
+            for label, value in extract_labels(state):
                 labels.setdefault((label.value, value, kind, key), state.changed_block)
         replaced = [
             {"of_kind": kind, "of_key": key, "replaced_block": min(by_block)}
@@ -205,7 +207,7 @@ def _json(body: object) -> str:
     return _adapter(KINDS[type(body)]).dump_json(body).decode()
 
 
-def _parsed(kind: type[Body], texts: Iterable[str]) -> list[Body]:
+def _parse(kind: type[Body], texts: Iterable[str]) -> list[Body]:
     try:
         return list(map(_adapter(KINDS[kind]).validate_json, texts))
     except ValidationError as error:

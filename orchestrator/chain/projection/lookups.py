@@ -7,7 +7,7 @@ from orchestrator.common.errors import NotFound
 from orchestrator.database import UnitOfWork
 
 
-def task_of_unit(unit: UnitOfWork, task: int) -> TaskState:
+def require_task(unit: UnitOfWork, task: int) -> TaskState:
     """A task as projected. Raises NotFound."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
@@ -15,7 +15,7 @@ def task_of_unit(unit: UnitOfWork, task: int) -> TaskState:
     return state
 
 
-def round_of_unit(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
+def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
     """A round as projected. Raises NotFound."""
     state = unit[ProjectionRepository].round(task, round_number)
     if state is None:
@@ -23,7 +23,7 @@ def round_of_unit(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
     return state
 
 
-def node_of_unit(unit: UnitOfWork, node: str) -> NodeState:
+def require_node(unit: UnitOfWork, node: str) -> NodeState:
     """A node as projected. Raises NotFound."""
     state = unit[ProjectionRepository].node(node)
     if state is None:

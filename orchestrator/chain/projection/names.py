@@ -23,14 +23,14 @@ class NameRepository(Repository):
         found = self._read(func.length(NameRow.subject) == Address.length)
         return {subject: name for subject, name in found.items() if len(subject) == Address.length}
 
-    def of_subjects(self, subjects: Collection[str]) -> dict[str, str]:
+    def get_names(self, subjects: Collection[str]) -> dict[str, str]:
         """The names of some nodes and specs, as far as they have one."""
         found = self._read(NameRow.subject.in_(subjects))
         return {subject: found[subject] for subject in subjects if subject in found}
 
-    def of_task(self, spec_digest: str) -> str | None:
+    def get_task_name(self, spec_digest: str) -> str | None:
         """The name of the task with that spec."""
-        return self.of_subjects([spec_digest]).get(spec_digest)
+        return self.get_names([spec_digest]).get(spec_digest)
 
     def _read(self, *conditions: ColumnElement[bool]) -> dict[str, str]:
         """At least those that meet the conditions."""

@@ -26,7 +26,7 @@ from orchestrator.chain.projection.state import (
     ResultState,
     RoundState,
     TaskState,
-    key_of,
+    build_key,
 )
 from orchestrator.chain.projection.tables import BLOCKS, CURSOR, PROJECTION_TABLES
 from orchestrator.common.pages import Key
@@ -114,97 +114,97 @@ class ProjectionRepository(Repository):
 
     def ledger(self) -> Ledger:
         """A ledger that goes on from what is stored."""
-        return Ledger(self._documents.of_keys)
+        return Ledger(self._documents.get_many)
 
     def council(self) -> CouncilState | None:
         """The council; None before its creation was indexed."""
-        return self._documents.get(CouncilState, key_of())
+        return self._documents.get(CouncilState, build_key())
 
     def executed_actions(self, digests: Iterable[str]) -> dict[str, ExecutedAction]:
         """Those of some orders that were executed, by digest."""
-        return {action.digest: action for action in self._documents.of_keys(ExecutedAction, digests)}
+        return {action.digest: action for action in self._documents.get_many(ExecutedAction, digests)}
 
     def node(self, node: str) -> NodeState | None:
         """A node by its address."""
-        return self.nodes_of((node,)).get(node)
+        return self.get_nodes((node,)).get(node)
 
     def nodes(self, after: str = "", limit: int | None = None) -> list[NodeState]:
         """The nodes by address: all, or some after an address."""
-        return self._documents.find(NodeState, after=key_of(after), limit=limit)
+        return self._documents.find(NodeState, after=build_key(after), limit=limit)
 
-    def nodes_of(self, addresses: Collection[str]) -> dict[str, NodeState]:
+    def get_nodes(self, addresses: Collection[str]) -> dict[str, NodeState]:
         """The nodes of some addresses, as far as there are any."""
-        return {state.node: state for state in self._documents.of_keys(NodeState, map(key_of, addresses))}
+        return {state.node: state for state in self._documents.get_many(NodeState, map(build_key, addresses))}
 
     def group(self, group: int) -> GroupState | None:
         """Return a group, or None if no node was ever admitted to it."""
-        return self._documents.get(GroupState, key_of(group))
+        return self._documents.get(GroupState, build_key(group))
 
     def consent(self, owner: str, member: str) -> ConsentState | None:
         """Return an owner's latest consent to a node's admission, which may be used or expired."""
-        return self._documents.get(ConsentState, key_of(owner, member))
+        return self._documents.get(ConsentState, build_key(owner, member))
 
     def is_pay_held(self, group: int) -> bool:
         """Return whether the group's owner or payee is dismissed, so that the treasury refuses its claims."""
         state = self.group(group)
-        nodes = self.nodes_of({state.owner, state.payee}) if state else {}
+        nodes = self.get_nodes({state.owner, state.payee}) if state else {}
         return any(not node.admitted for node in nodes.values())
 
     def task(self, task: int) -> TaskState | None:
         """A task by its number."""
-        return self._documents.get(TaskState, key_of(task))
+        return self._documents.get(TaskState, build_key(task))
 
     def tasks(self, after: int = 0, limit: int | None = None) -> list[TaskState]:
         """The tasks by number: all, or some after a number."""
-        return self._documents.find(TaskState, after=key_of(after), limit=limit)
+        return self._documents.find(TaskState, after=build_key(after), limit=limit)
 
-    def tasks_of(self, numbers: Collection[int]) -> dict[int, TaskState]:
+    def get_tasks(self, numbers: Collection[int]) -> dict[int, TaskState]:
         """The tasks of some numbers, as far as there are any."""
-        return {state.task: state for state in self._documents.of_keys(TaskState, map(key_of, numbers))}
+        return {state.task: state for state in self._documents.get_many(TaskState, map(build_key, numbers))}
 
-    def tasks_of_spec(self, spec_digest: str) -> list[TaskState]:
+    def find_tasks_by_spec(self, spec_digest: str) -> list[TaskState]:
         """The tasks on chain with that spec, by number."""
         return self._documents.find(TaskState, {Label.SPEC: spec_digest})
 
     def round(self, task: int, round_number: int) -> RoundState | None:
         """A round by task and number."""
-        return self._documents.get(RoundState, key_of(task, round_number))
+        return self._documents.get(RoundState, build_key(task, round_number))
 
     def final_rounds(self, task: int) -> list[RoundState]:
         """A task's final rounds, by number: at most as many as its terms say."""
-        return self._documents.find(RoundState, _FINAL, under=key_of(task))
+        return self._documents.find(RoundState, _FINAL, under=build_key(task))
 
     def rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:
         """A task's rounds after a number, by number."""
         return self._documents.find(
-            RoundState, under=key_of(task), after=key_of(task, round_number), limit=limit
+            RoundState, under=build_key(task), after=build_key(task, round_number), limit=limit
         )
 
     def newest_final_rounds(self, task: int | None, after: Key | None, limit: int) -> list[RoundState]:
         """The final rounds of all tasks or of one, newest first; those that follow (task, round) then."""
-        under, key = None if task is None else key_of(task), None if after is None else key_of(*after)
-        return self._documents.backwards(
+        under, key = None if task is None else build_key(task), None if after is None else build_key(*after)
+        return self._documents.find_newest_page(
             RoundState, Label.CLOSED, Phase.FINAL.label, under=under, after=key, limit=limit
         )
 
-    def final_round_of(self, aggregate_digest: str) -> RoundState | None:
+    def find_final_round(self, aggregate_digest: str) -> RoundState | None:
         """The first final round, by task and number, that ended with an aggregate."""
         return next(iter(self._documents.find(RoundState, {Label.MODEL: aggregate_digest}, limit=1)), None)
 
     def result(self, task: int, round_number: int, node: str) -> ResultState | None:
         """What a round brought a node; None when that is nothing."""
-        return self._documents.get(ResultState, key_of(task, round_number, node))
+        return self._documents.get(ResultState, build_key(task, round_number, node))
 
     def results(
         self, having: Literal["points", "fault"], after: Key, limit: int, task: int | None, node: str | None
     ) -> list[ResultState]:
         """The results after (task, round, node), of a task or a node where one is named."""
-        labels, under = {Label.HAS: having, Label.NODE: node}, None if task is None else key_of(task)
-        return self._documents.find(ResultState, labels, under=under, after=key_of(*after), limit=limit)
+        labels, under = {Label.HAS: having, Label.NODE: node}, None if task is None else build_key(task)
+        return self._documents.find(ResultState, labels, under=under, after=build_key(*after), limit=limit)
 
     def newest_faults(self, limit: int, task: int | None = None) -> list[ResultState]:
         """The newest results with a fault, newest first; of a task where one is named."""
-        under = None if task is None else key_of(task)
+        under = None if task is None else build_key(task)
         return self._documents.newest(ResultState, Label.HAS, "fault", under, limit)
 
     def newest_results(self, node: str, limit: int) -> list[ResultState]:
@@ -213,12 +213,12 @@ class ProjectionRepository(Repository):
 
     def open_rounds(self) -> list[RoundState]:
         """The rounds that are not closed, by task."""
-        keys = [key_of(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
-        return self._documents.of_keys(RoundState, keys) if keys else []
+        keys = [build_key(task.task, task.rounds_requested) for task in self.tasks() if task.has_open_round]
+        return self._documents.get_many(RoundState, keys) if keys else []
 
     def final_digests(self) -> dict[tuple[int, int], str]:
         """The aggregates of all final rounds, by task and round."""
-        return {_task_and_round(key): digest for _, key, digest in self._documents.labelled(Label.MODEL)}
+        return {_task_and_round(key): digest for _, key, digest in self._documents.list_labels(Label.MODEL)}
 
     def proposal_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], dict[int, bool]]:
         """Return, by node and task, the rounds in which a node's proposal was opened.
@@ -226,7 +226,7 @@ class ProjectionRepository(Repository):
         Each round maps to whether it is final and its aggregate includes that proposal.
         """
         found: dict[tuple[str, int], dict[int, bool]] = {}
-        for label, key, node in self._documents.labelled(Label.PROPOSED, Label.ACCEPTED, values=nodes):
+        for label, key, node in self._documents.list_labels(Label.PROPOSED, Label.ACCEPTED, values=nodes):
             task, number = _task_and_round(key)
             rounds = found.setdefault((node, task), {})
             rounds[number] = rounds.get(number, False) or label == Label.ACCEPTED
@@ -239,7 +239,7 @@ class ProjectionRepository(Repository):
 
     def approval(self, task: int, node: str) -> ApprovalState | None:
         """A node's last approval of a task, taken back since or not."""
-        return self._documents.get(ApprovalState, key_of(node, task))
+        return self._documents.get(ApprovalState, build_key(node, task))
 
     def approvals(self, task: int) -> dict[str, ApprovalState]:
         """Each node's last approval of a task, taken back since or not."""
@@ -247,9 +247,9 @@ class ProjectionRepository(Repository):
 
     def approved_policies(self, node: str) -> frozenset[str]:
         """The policies under which a node ever approved tasks, by digest."""
-        return self._documents.values_of(Label.POLICY, under=key_of(node))
+        return self._documents.label_values(Label.POLICY, under=build_key(node))
 
-    def digest_is_named(self, digest: str) -> bool:
+    def references_digest(self, digest: str) -> bool:
         """Whether the chain names an artifact, which makes it public; a seal names none."""
         return self._documents.has(Label.ARTIFACT, digest)
 

@@ -12,14 +12,14 @@ from sqlalchemy.orm import Session
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.database.base import by_bytes
 
-_ROWS_AT_ONCE = 500
+_ROWS_PER_BATCH = 500
 
 
 @dataclass(frozen=True)
 class ProjectionRow:
-    """A row of one of the projection's tables; ``place`` is the table's among them."""
+    """A row of one of the projection's tables; ``table_index`` is the table's among them."""
 
-    place: int
+    table_index: int
     table: str
     key: tuple[tuple[str, int | str], ...]
     """The columns that name it, and what they hold."""
@@ -32,21 +32,21 @@ class ProjectionRow:
 
 def read_rows(session: Session) -> Iterator[ProjectionRow]:
     """All rows, by table and key."""
-    for place, table in enumerate(PROJECTION_TABLES):
+    for table_index, table in enumerate(PROJECTION_TABLES):
         keys = list(table.primary_key)
         query = select(table).order_by(*(_in_order(session, key) for key in keys))
-        found = session.execute(query.execution_options(yield_per=_ROWS_AT_ONCE)).mappings()
+        found = session.execute(query.execution_options(yield_per=_ROWS_PER_BATCH)).mappings()
         for row in found:
             yield ProjectionRow(
-                place, table.name, tuple((key.name, row[key.name]) for key in keys), dict(row)
+                table_index, table.name, tuple((key.name, row[key.name]) for key in keys), dict(row)
             )
 
 
 def insert_rows(session: Session, rows: Iterable[ProjectionRow]) -> None:
     """Add rows to empty tables, in the order of ``read_rows``."""
-    for place, of_table in groupby(rows, key=lambda row: row.place):
-        while some := [dict(row.values) for row in islice(of_table, _ROWS_AT_ONCE)]:
-            session.execute(insert(PROJECTION_TABLES[place]), some)
+    for table_index, of_table in groupby(rows, key=lambda row: row.table_index):
+        while some := [dict(row.values) for row in islice(of_table, _ROWS_PER_BATCH)]:
+            session.execute(insert(PROJECTION_TABLES[table_index]), some)
 
 
 def _in_order(session: Session, column: Column[Any]) -> ColumnElement[Any]:
@@ -58,9 +58,11 @@ def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[Projection
     for ours, theirs in zip_longest(stored, chain):
         if ours == theirs:
             continue
-        if theirs is None or (ours is not None and (ours.place, ours.key) < (theirs.place, theirs.key)):
+        if theirs is None or (
+            ours is not None and (ours.table_index, ours.key) < (theirs.table_index, theirs.key)
+        ):
             return f"{ours}: the chain says nothing of it"
-        if ours is None or (theirs.place, theirs.key) < (ours.place, ours.key):
+        if ours is None or (theirs.table_index, theirs.key) < (ours.table_index, ours.key):
             return f"{theirs}: the row is missing"
         found, wanted = _with_fields(ours), _with_fields(theirs)
         column = next(name for name, value in wanted.items() if found.get(name) != value)

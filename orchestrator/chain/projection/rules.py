@@ -28,8 +28,8 @@ from orchestrator.chain.projection.state import (
     TaskState,
     TreasuryState,
     VoteState,
-    key_of,
-    key_of_state,
+    build_key,
+    build_state_key,
 )
 
 MAX_FUNDERS = 64
@@ -40,21 +40,21 @@ Entry = TypeVar("Entry", ProposalState, VoteState, AttestationState, ResultState
 Key = TypeVar("Key")
 
 
-class Stored(Protocol):
+class StateLoader(Protocol):
     """Reads the projection as it was before the first event."""
 
     def __call__(self, kind: type[State], keys: Iterable[str], /) -> list[State]:
         """The values of some keys, as far as there are any."""
 
 
-class ImpossibleEvent(ValueError):
+class ImpossibleEventError(ValueError):
     """An event speaks of something that no earlier event created."""
 
 
 class Ledger:
     """The stored projection and what events changed of it since; ``versions`` are those, oldest first."""
 
-    def __init__(self, stored: Stored = lambda *_: []) -> None:
+    def __init__(self, stored: StateLoader = lambda *_: []) -> None:
         self.versions: list[Projected] = []
         self._stored = stored
         self._current: dict[tuple[type, str], Any] = {}
@@ -62,14 +62,14 @@ class Ledger:
 
     def find(self, kind: type[State], *key: int | str) -> State | None:
         """A value as it is now; None when there is none."""
-        self._load(kind, [key_of(*key)])
-        return self._current.get((kind, key_of(*key)))
+        self._load(kind, [build_key(*key)])
+        return self._current.get((kind, build_key(*key)))
 
     def get(self, kind: type[State], *key: int | str) -> State:
         """A value as it is now. Raises ImpossibleEvent when there is none."""
         state = self.find(kind, *key)
         if state is None:
-            raise ImpossibleEvent(f"no event created the {kind.__name__} {key_of(*key)}")
+            raise ImpossibleEventError(f"no event created the {kind.__name__} {build_key(*key)}")
         return state
 
     def apply(self, indexed: IndexedEvent, now_unix_s: int) -> None:
@@ -79,27 +79,27 @@ class Ledger:
         self._block, self._log_index = indexed.block_number, indexed.log_index
         event = indexed.event
         if isinstance(event, events.TasksEvent):
-            self._of_tasks(event, indexed.transaction_hash, now_unix_s)
+            self._apply_task_event(event, indexed.transaction_hash, now_unix_s)
         elif isinstance(event, events.RoundsEvent):
-            self._of_rounds(event, now_unix_s)
+            self._apply_round_event(event, now_unix_s)
         elif isinstance(event, events.GroupEvent):
             self._apply_group_message(event)
         elif isinstance(event, events.TreasuryEvent):
-            self._of_treasury(event)
+            self._apply_treasury_event(event)
         else:
-            self._of_members(event)
+            self._apply_membership_event(event)
 
     def _load(self, kind: type[State], keys: Iterable[str]) -> None:
         if missing := [key for key in keys if (kind, key) not in self._current]:
-            self._current |= {(kind, key_of_state(state)): state for state in self._stored(kind, missing)}
+            self._current |= {(kind, build_state_key(state)): state for state in self._stored(kind, missing)}
 
     def _put(self, state: State, **changes: Any) -> State:
         state = replace(state, **changes, changed_block=self._block)
-        self._current[type(state), key_of_state(state)] = state
+        self._current[type(state), build_state_key(state)] = state
         self.versions.append(state)
         return state
 
-    def _of_members(self, event: events.CouncilEvent | events.RegistryEvent) -> None:
+    def _apply_membership_event(self, event: events.CouncilEvent | events.RegistryEvent) -> None:
         match event:
             case events.CouncilChanged(members, threshold):
                 self._put(self.find(CouncilState) or CouncilState(), members=members, threshold=threshold)
@@ -133,7 +133,7 @@ class Ledger:
             case events.OwnerChanged():
                 self._put(group, owner=event.owner, payee=event.owner)
 
-    def _of_tasks(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
+    def _apply_task_event(self, event: events.TasksEvent, transaction_hash: str, now_unix_s: int) -> None:
         if isinstance(event, events.TaskCreated):
             self._put(
                 TaskState(event.task, event.terms, event.terms.initial_adapter_digest, event.created_unix_s)
@@ -156,7 +156,7 @@ class Ledger:
             case events.TaskEnded():
                 self._put(task, ended_unix_s=event.ended_unix_s)
 
-    def _of_rounds(self, event: events.RoundsEvent, now_unix_s: int) -> None:
+    def _apply_round_event(self, event: events.RoundsEvent, now_unix_s: int) -> None:
         if isinstance(event, events.RelaySkipped):
             return
         if isinstance(event, events.RoundRequested):
@@ -181,7 +181,7 @@ class Ledger:
 
     def _settle(self, state: RoundState, event: events.Settled) -> None:
         # One question for all of them.
-        self._load(NodeState, map(key_of, event.nodes))
+        self._load(NodeState, map(build_key, event.nodes))
         results = tuple(
             self._put(
                 ResultState(event.task, event.round, node, self.get(NodeState, node).group, points, fault)
@@ -204,7 +204,7 @@ class Ledger:
         if event.phase is Phase.FINAL:
             self._put(state, aggregate_digest=event.parent_digest)
 
-    def _of_treasury(self, event: events.TreasuryEvent) -> None:
+    def _apply_treasury_event(self, event: events.TreasuryEvent) -> None:
         task = self.get(TaskState, event.task)
         self._put(task, treasury=_treasury_after(task.treasury, event))
         if isinstance(event, events.Fined | events.Waived):
@@ -214,7 +214,7 @@ class Ledger:
                 result = self._put(result, fine=Fine(event.amount, event.appeal_until_unix_s))
             elif result.fine is not None:
                 result = self._put(result, fine=replace(result.fine, is_waived=True))
-            self._put(state, results=_with(state.results, result))
+            self._put(state, results=_upsert(state.results, result))
 
 
 def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) -> RoundState:
@@ -231,12 +231,12 @@ def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) 
             return replace(state, seals={**state.seals, event.node: event.seal})
         case events.Opened():
             proposal = ProposalState(event.node, event.adapter_digest, event.report_digest)
-            return replace(state, proposals=_with(state.proposals, proposal))
+            return replace(state, proposals=_upsert(state.proposals, proposal))
         case events.Committed():
-            return replace(state, votes=_with(state.votes, VoteState(event.node, event.commitment)))
-        case events.Revealed() if vote := state.vote_of(event.node):
+            return replace(state, votes=_upsert(state.votes, VoteState(event.node, event.commitment)))
+        case events.Revealed() if vote := state.get_vote(event.node):
             revealed = replace(vote, scores_micronats=event.scores_micronats)
-            return replace(state, votes=_with(state.votes, revealed))
+            return replace(state, votes=_upsert(state.votes, revealed))
         case events.Tallied():
             tallies = zip(state.proposals, event.standings, event.effects_micronats, strict=True)
             proposals = (
@@ -246,7 +246,7 @@ def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) 
             return replace(state, proposals=tuple(proposals))
         case events.Attested():
             attestation = AttestationState(event.node, event.aggregate_digest, event.score_micronats)
-            return replace(state, attestations=_with(state.attestations, attestation))
+            return replace(state, attestations=_upsert(state.attestations, attestation))
     return state
 
 
@@ -272,7 +272,7 @@ def _treasury_after(money: TreasuryState, event: events.TreasuryEvent) -> Treasu
             return replace(money, claimed=_plus(money.claimed, event.group, event.amount))
 
 
-def _with(entries: tuple[Entry, ...], entry: Entry) -> tuple[Entry, ...]:
+def _upsert(entries: tuple[Entry, ...], entry: Entry) -> tuple[Entry, ...]:
     """The entries, ascending by node, with this one in place of any other of its node."""
     by_node = {each.node.lower(): each for each in entries} | {entry.node.lower(): entry}
     return tuple(by_node[node] for node in sorted(by_node))

@@ -239,11 +239,11 @@ class RoundState:
         """When it closed; None while it is open."""
         return self.phases[-1].started_unix_s if self.phase.closed else None
 
-    def vote_of(self, node: str) -> VoteState | None:
+    def get_vote(self, node: str) -> VoteState | None:
         """The node's vote, if it committed to one."""
         return next((vote for vote in self.votes if vote.node == node), None)
 
-    def answered(self, phase: Phase) -> set[str]:
+    def submitters(self, phase: Phase) -> set[str]:
         """Who has handed in what a phase asks for."""
         match phase:
             case Phase.TRAINING:
@@ -261,8 +261,8 @@ class RoundState:
         """Who was asked in a phase and has handed nothing in, in the order of the draw."""
         drawn = self.proposers if phase <= Phase.OPENING else self.voters
         # Only who sealed can open, and only who committed can reveal.
-        asked = self.answered(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
-        owing = asked - self.answered(phase)
+        asked = self.submitters(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
+        owing = asked - self.submitters(phase)
         return tuple(node for node in drawn if node in owing)
 
     def phase_seconds(self, now_unix_s: int) -> dict[str, int]:
@@ -289,29 +289,29 @@ Projected = (
 """What the projection stores, each as a whole."""
 
 
-def key_of(*parts: int | str) -> str:
+def build_key(*parts: int | str) -> str:
     """Numbers and addresses as text that sorts as they do."""
     return "/".join(f"{part:010}" if isinstance(part, int) else part.lower() for part in parts)
 
 
-def key_of_state(state: Projected) -> str:
+def build_state_key(state: Projected) -> str:
     """What tells a value from the others of its type."""
     match state:
         case CouncilState():
-            return key_of()
+            return build_key()
         case ExecutedAction():
-            return key_of(state.digest)
+            return build_key(state.digest)
         case NodeState():
-            return key_of(state.node)
+            return build_key(state.node)
         case GroupState():
-            return key_of(state.group)
+            return build_key(state.group)
         case ConsentState():
-            return key_of(state.owner, state.member)
+            return build_key(state.owner, state.member)
         case TaskState():
-            return key_of(state.task)
+            return build_key(state.task)
         case ApprovalState():
-            return key_of(state.node, state.task)
+            return build_key(state.node, state.task)
         case RoundState():
-            return key_of(state.task, state.round)
+            return build_key(state.task, state.round)
         case ResultState():
-            return key_of(state.task, state.round, state.node)
+            return build_key(state.task, state.round, state.node)

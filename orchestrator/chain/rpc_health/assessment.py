@@ -4,64 +4,70 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from collegium.chain.errors import ChainError, RpcRateLimitError
-from orchestrator.chain.rpc_health.tables import Verdict
+from orchestrator.chain.rpc_health.tables import EndpointHealth
 
 MAX_LAG_BLOCKS = 5
 """Blocks that one endpoint may be behind another: they hear of a new one at different times."""
 
 
 @dataclass(frozen=True)
-class Sighting:
-    """What an endpoint said; ``accounts`` of blocks that all the others have, and that are final."""
+class EndpointProbe:
+    """What an endpoint said; ``block_digests`` of blocks that all the others have, and that are final."""
 
     name: str
     chain_id: int | None = None
     head: int | None = None
-    accounts: Mapping[int, str] = field(default_factory=dict)
+    block_digests: Mapping[int, str] = field(default_factory=dict)
     error: ChainError | None = None
 
 
-def judge(sightings: Sequence[Sighting], chain_id: int, now_unix_s: int) -> tuple[Verdict, ...]:
+def assess_endpoints(
+    probes: Sequence[EndpointProbe], chain_id: int, now_unix_s: int
+) -> tuple[EndpointHealth, ...]:
     """What is wrong with each endpoint."""
-    heads = [each.head for each in sightings if each.chain_id == chain_id and each.head is not None]
-    disputed = first_dispute(sightings)
-    verdicts = []
-    for position, each in enumerate(sightings):
+    heads = [each.head for each in probes if each.chain_id == chain_id and each.head is not None]
+    disputed = first_dispute(probes)
+    results = []
+    for position, each in enumerate(probes):
         fault = _own_fault(each, chain_id, max(heads, default=0))
-        is_disputed = fault is None and disputed is not None and disputed in each.accounts
+        is_disputed = fault is None and disputed is not None and disputed in each.block_digests
         if is_disputed:
             fault = f"the {each.name} contradicts another on block {disputed}, which is final"
-        verdicts.append(Verdict(each.name, each.head, now_unix_s, fault, is_disputed, position=position))
-    return tuple(verdicts)
+        results.append(
+            EndpointHealth(each.name, each.head, now_unix_s, fault, is_disputed, position=position)
+        )
+    return tuple(results)
 
 
-def first_dispute(sightings: Sequence[Sighting]) -> int | None:
+def first_dispute(probes: Sequence[EndpointProbe]) -> int | None:
     """The lowest block on which two endpoints differ."""
-    said: dict[int, set[str]] = {}
-    for each in sightings:
-        for number, account in each.accounts.items():
-            said.setdefault(number, set()).add(account)
-    return min((number for number, accounts in said.items() if len(accounts) > 1), default=None)
+    digests_by_block: dict[int, set[str]] = {}
+    for each in probes:
+        for number, digest in each.block_digests.items():
+            digests_by_block.setdefault(number, set()).add(digest)
+    return min(
+        (number for number, block_digests in digests_by_block.items() if len(block_digests) > 1), default=None
+    )
 
 
-def _own_fault(sighting: Sighting, chain_id: int, highest: int) -> str | None:
-    name = sighting.name
-    if sighting.chain_id is not None and sighting.chain_id != chain_id:
-        return f"the {name} is chain {sighting.chain_id}, the deployment's is {chain_id}"
-    if isinstance(sighting.error, RpcRateLimitError):
+def _own_fault(probe: EndpointProbe, chain_id: int, highest: int) -> str | None:
+    name = probe.name
+    if probe.chain_id is not None and probe.chain_id != chain_id:
+        return f"the {name} is chain {probe.chain_id}, the deployment's is {chain_id}"
+    if isinstance(probe.error, RpcRateLimitError):
         return f"the quota of the {name} is used up; get a larger one, or raise poll_s in hub.toml"
-    if sighting.error is not None or sighting.head is None:
+    if probe.error is not None or probe.head is None:
         return f"the {name} does not answer as it should"
-    if sighting.head + MAX_LAG_BLOCKS < highest:
-        return f"the {name} is {highest - sighting.head} blocks behind another"
+    if probe.head + MAX_LAG_BLOCKS < highest:
+        return f"the {name} is {highest - probe.head} blocks behind another"
     return None
 
 
-def sentences(verdicts: Sequence[Verdict]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def split_by_severity(results: Sequence[EndpointHealth]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """What stands in the way of work, and what an operator should know."""
-    faulty = [each for each in verdicts if each.fault is not None]
-    grave = [each for each in faulty if each.is_disputed or len(faulty) == len(verdicts)]
+    faulty = [each for each in results if each.fault is not None]
+    critical = [each for each in faulty if each.is_disputed or len(faulty) == len(results)]
     return (
-        tuple(each.fault for each in grave if each.fault is not None),
-        tuple(each.fault for each in faulty if each.fault is not None and each not in grave),
+        tuple(each.fault for each in critical if each.fault is not None),
+        tuple(each.fault for each in faulty if each.fault is not None and each not in critical),
     )

@@ -10,18 +10,18 @@ from collegium.chain.logs import Log, fetch_block_logs
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitters
 
-_OF_HEADER = ("hash", "parentHash", "stateRoot", "receiptsRoot", "logsBloom", "timestamp")
-_OF_LOG = ("address", "topics", "data", "transactionHash")
+_HEADER_FIELDS = ("hash", "parentHash", "stateRoot", "receiptsRoot", "logsBloom", "timestamp")
+_LOG_FIELDS = ("address", "topics", "data", "transactionHash")
 """Not its index: some of a chain's programs count the logs of its system, and some do not."""
 
 
-class Witness:
+class MonitoredEndpoint:
     """One RPC endpoint, asked by itself. Every method may raise ChainError."""
 
     def __init__(self, name: str, rpc: Rpc, deployment: Deployment) -> None:
         self.name, self.rpc, self._addresses = name, rpc, emitters(deployment)
 
-    def accounts(self, first_block: int, last_block: int) -> dict[int, str]:
+    def block_digests(self, first_block: int, last_block: int) -> dict[int, str]:
         """For every block of a range, a digest of its header and of our contracts' logs in it."""
         headers = self.rpc.headers(range(first_block, last_block + 1))
         try:
@@ -33,14 +33,19 @@ class Witness:
         return {number: _digest(header, logs) for number, header in enumerate(headers, first_block)}
 
 
-def open_witnesses(endpoints: EndpointPool, deployment: Deployment, *, timeout_s: float) -> list[Witness]:
+def open_monitored_endpoints(
+    endpoints: EndpointPool, deployment: Deployment, *, timeout_s: float
+) -> list[MonitoredEndpoint]:
     """Every endpoint by itself. Opening does no network I/O."""
     pairs = zip(endpoints.names, endpoints.all, strict=True)
-    return [Witness(name, Rpc(EndpointPool([each]), timeout_s=timeout_s), deployment) for name, each in pairs]
+    return [
+        MonitoredEndpoint(name, Rpc(EndpointPool([each]), timeout_s=timeout_s), deployment)
+        for name, each in pairs
+    ]
 
 
 def _digest(header: dict[str, Any], logs: list[Log]) -> str:
-    of_logs = [[log.get(name) for name in _OF_LOG] for log in logs if log["blockHash"] == header["hash"]]
+    of_logs = [[log.get(name) for name in _LOG_FIELDS] for log in logs if log["blockHash"] == header["hash"]]
     return hashlib.sha256(
-        json.dumps([[header.get(name) for name in _OF_HEADER], of_logs]).encode()
+        json.dumps([[header.get(name) for name in _HEADER_FIELDS], of_logs]).encode()
     ).hexdigest()

@@ -6,13 +6,13 @@ from sqlalchemy.orm import Mapped, Session, mapped_column
 from orchestrator.database.base import Record
 
 
-class Verdict(Record):
+class EndpointHealth(Record):
     """An endpoint when it was last looked at; ``fault`` is a sentence, None when nothing is wrong.
 
     ``is_disputed``: it contradicts another on a final block, and nobody here can say which of them is right.
     """
 
-    __tablename__ = "chain_witnesses"
+    __tablename__ = "rpc_endpoint_health"
 
     position: Mapped[int] = mapped_column(primary_key=True, autoincrement=False, default=0, kw_only=True)
     name: Mapped[str] = mapped_column(String(40))
@@ -22,6 +22,6 @@ class Verdict(Record):
     is_disputed: Mapped[bool] = mapped_column(default=False)
 
 
-def last_verdicts(unit: Session) -> tuple[Verdict, ...]:
+def load_endpoint_health(unit: Session) -> tuple[EndpointHealth, ...]:
     """Every endpoint that was looked at, in their order."""
-    return tuple(unit.scalars(select(Verdict).order_by(Verdict.position)))
+    return tuple(unit.scalars(select(EndpointHealth).order_by(EndpointHealth.position)))

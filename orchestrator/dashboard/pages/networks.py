@@ -10,7 +10,7 @@ from contracts.api.enrolment import EnrolmentResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
@@ -74,7 +74,7 @@ def show_network(node: NodeInPath, visit: Visitor) -> Response:
     is_open = visit.session.node in (None, node)
     with visit.reading() as whole:
         unit = whole.unit
-        node_of_unit(unit, node)
+        require_node(unit, node)
         status = (
             load_statuses(unit, node).get(node, NO_STATUS) if is_open and visit.may("list_sites") else None
         )
@@ -96,7 +96,7 @@ def show_network(node: NodeInPath, visit: Visitor) -> Response:
 def dismiss(node: NodeInPath, visit: Visitor) -> Response:
     """Draft the order; with it ends the enrolment, if the network came by one."""
     with visit.reading() as whole:
-        node_of_unit(whole.unit, node)
+        require_node(whole.unit, node)
         enrolment = whole.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
         name = whole.name(node)
 

@@ -7,7 +7,7 @@ from fastapi.responses import Response
 
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import Unavailable
 from orchestrator.common.pages import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
@@ -67,5 +67,5 @@ def show_ledger(
             "ledger",
             whole=whole,
             faults=[build_fault_response(whole.unit, each) for each in whole.chain.newest_faults(_ROWS)],
-            intents=intents.shown_as(lambda intent: (intent_view(intent), intent.changed_unix_s)),
+            intents=intents.shown_as(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
         )

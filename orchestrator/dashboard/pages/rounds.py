@@ -7,7 +7,7 @@ from fastapi.responses import Response
 
 from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.chain.projection.lookups import round_of_unit
+from orchestrator.chain.projection.lookups import require_round
 from orchestrator.common.errors import NotFound
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
@@ -36,7 +36,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
     store = visit.services[ArtifactService].store
     with visit.reading() as whole:
         unit, found = whole.unit, whole.task(task)
-        state = round_of_unit(unit, task, round_number)
+        state = require_round(unit, task, round_number)
         events = unit[StreamRepository].newest(visit.session, _MAX_EVENTS, task, round_number, _HANDED_IN)
         return visit.page(
             "tasks/round",
@@ -63,7 +63,7 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
     """Did the network have a good reason?"""
     with visit.reading() as whole:
         unit = whole.unit
-        state = round_of_unit(unit, task, round_number)
+        state = require_round(unit, task, round_number)
         fault = next(
             (each for each in build_round_response(unit, state, {}, 0).faults if each.node == node), None
         )

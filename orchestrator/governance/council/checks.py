@@ -12,7 +12,7 @@ from contracts.protocol.governance_actions import (
     Waive,
 )
 from contracts.protocol.phase import Phase
-from orchestrator.chain.projection.lookups import node_of_unit, round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Conflict, NotFound
 from orchestrator.database import UnitOfWork
@@ -23,12 +23,12 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
     match call:
         case Admit():
             _check_admission(unit[ProjectionRepository], call, now_unix_s)
-        case Dismiss() if not node_of_unit(unit, call.node).admitted:
+        case Dismiss() if not require_node(unit, call.node).admitted:
             raise Conflict(f"node {call.node} is dismissed already")
-        case CreateTask() if tasks := unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest):
+        case CreateTask() if tasks := unit[ProjectionRepository].find_tasks_by_spec(call.terms.spec_digest):
             raise Conflict(f"task {tasks[0].task} has this spec already; give the new spec another name")
         case Pause() | Unpause() | Cancel():
-            task = task_of_unit(unit, call.task)
+            task = require_task(unit, call.task)
             if task.is_over or (task.is_cancelled and isinstance(call, Cancel)):
                 raise Conflict(
                     f"task {task.task} is {'over' if task.is_over else 'cancelled already'}", code="task_over"
@@ -38,8 +38,8 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
             if not task.is_paused and isinstance(call, Unpause):
                 raise Conflict(f"task {task.task} is not paused", code="task_not_paused")
         case VoidRound():
-            state = round_of_unit(unit, call.task, call.round)
-            until_unix_s = (state.closed_unix_s or 0) + task_of_unit(unit, call.task).terms.appeal_s
+            state = require_round(unit, call.task, call.round)
+            until_unix_s = (state.closed_unix_s or 0) + require_task(unit, call.task).terms.appeal_s
             if state.phase is not Phase.FINAL or state.is_voided or now_unix_s >= until_unix_s:
                 raise Conflict("only a final round can be voided, once, within the time for appeals")
         case Waive():
@@ -76,6 +76,6 @@ def is_in_effect(unit: UnitOfWork, call: GovernanceCall) -> bool:
     if isinstance(call, CreateTask):
         return any(
             task.terms == call.terms
-            for task in unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest)
+            for task in unit[ProjectionRepository].find_tasks_by_spec(call.terms.spec_digest)
         )
     return False

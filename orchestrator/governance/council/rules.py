@@ -59,4 +59,4 @@ def derive_status(
         return "expired"
     if not 0 < council.threshold <= len(filter_member_signatures(file, council)):
         return "waiting"
-    return "refused" if intent is not None and intent.may_be_asked_again else "sending"
+    return "refused" if intent is not None and intent.can_requeue else "sending"

@@ -21,10 +21,10 @@ from contracts.protocol.terms import DAY_S, Terms
 from orchestrator.artifacts.checks import check_stored_task
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import MAX_REVERTS, may_ask_again
+from orchestrator.chain.outbox.rules import MAX_REVERTS, is_retry_due
 from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import ExecuteAction
-from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
+from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import CouncilState
@@ -95,7 +95,7 @@ class GovernanceActionService:
     ) -> GovernanceActionResponse:
         """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
         with self.database.write() as unit:
-            check_version(version_of_task(build_task_response(unit, task_of_unit(unit, call.task))), expected)
+            check_version(version_of_task(build_task_response(unit, require_task(unit, call.task))), expected)
             return self.draft(unit, call)
 
     def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
@@ -273,10 +273,10 @@ def _call_to_send(
     call, intent = ExecuteAction(file), unit[OutboxRepository].by_key(INTENT_PREFIX + record.digest)
     if intent is None:
         return call
-    if not intent.may_be_asked_again or (intent.gas_used > 0 and intent.attempts >= MAX_REVERTS):
+    if not intent.can_requeue or (intent.gas_used > 0 and intent.attempts >= MAX_REVERTS):
         return None
     may_pass = intent.error in _TRANSIENT_ERRORS or (intent.error == "WrongSignature" and call != intent.call)
-    return call if is_forced or (may_pass and may_ask_again(intent, now_unix_s)) else None
+    return call if is_forced or (may_pass and is_retry_due(intent, now_unix_s)) else None
 
 
 def _responses(
@@ -294,7 +294,7 @@ def _responses(
         intent = intents.get(INTENT_PREFIX + record.digest)
         task = getattr(call, "task", None)
         if done and isinstance(call, CreateTask):
-            of_spec = unit[ProjectionRepository].tasks_of_spec(call.terms.spec_digest)
+            of_spec = unit[ProjectionRepository].find_tasks_by_spec(call.terms.spec_digest)
             task = next((each.task for each in of_spec if each.terms == call.terms), None)
         return GovernanceActionResponse.from_source(
             record,

@@ -15,7 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.example import example_parts
 from orchestrator.artifacts.checks import check_stored_adapter, check_stored_task, stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.chain.projection.lookups import chain_time_unix_s, task_of_unit
+from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable, UnprocessableError
@@ -120,11 +120,11 @@ class DraftService:
     def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
         """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
         with self.database.read() as unit:
-            terms, names = task_of_unit(unit, task).terms, unit[SpecRepository].names()
+            terms, names = require_task(unit, task).terms, unit[SpecRepository].names()
             requested_nodes = (
                 unit[SpecRepository].summaries([terms.spec_digest])[terms.spec_digest].requested_nodes
             )
-            nodes = unit[ProjectionRepository].nodes_of(requested_nodes)
+            nodes = unit[ProjectionRepository].get_nodes(requested_nodes)
         draft = build_draft(stored_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
         still_in = tuple(node for node in requested_nodes if node in nodes and nodes[node].admitted)
         return draft.model_copy(update={"start_from": start_from, "requested_nodes": still_in})
@@ -136,9 +136,9 @@ class DraftService:
             is_known = any(
                 each.task_template == draft.task_template for each in unit[SpecRepository].task_templates()
             )
-            is_known = is_known or bool(chain.tasks_of_spec(draft.task_template))
-            final = None if draft.start_from is None else chain.final_round_of(draft.start_from)
-            source_digest = None if final is None else task_of_unit(unit, final.task).terms.spec_digest
+            is_known = is_known or bool(chain.find_tasks_by_spec(draft.task_template))
+            final = None if draft.start_from is None else chain.find_final_round(draft.start_from)
+            source_digest = None if final is None else require_task(unit, final.task).terms.spec_digest
             groups = {node.node: node.group for node in chain.nodes() if node.admitted}
             now_unix_s = chain_time_unix_s(unit, self.actions.clock)
         try:
@@ -190,7 +190,7 @@ class DraftService:
     def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
         """A name belongs to a task on chain, or to an order under way; the same order again is no fault."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
-            if tasks := unit[ProjectionRepository].tasks_of_spec(digest):
+            if tasks := unit[ProjectionRepository].find_tasks_by_spec(digest):
                 return InvalidDraftError("name", "taken", f"task {tasks[0].task} has this name")
             last = unit[GovernanceActionRepository].latest_by_topic(digest)
             if last is None or last.file.action.expiry_unix_s < chain_time_unix_s(unit, self.actions.clock):
@@ -220,6 +220,6 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             if spec is None or len(task_templates) >= MAX_TASK_TEMPLATES:
                 continue
             known = {(each.base_model_digest, each.initial_adapter_digest) for each in task_templates}
-            is_trained = unit[ProjectionRepository].final_round_of(spec.initial_adapter_digest) is not None
+            is_trained = unit[ProjectionRepository].find_final_round(spec.initial_adapter_digest) is not None
             if (spec.base_model.digest, spec.initial_adapter_digest) not in known and not is_trained:
                 note.task_template = describe_template(spec).model_dump()

@@ -12,7 +12,7 @@ import rfc8785
 from sqlalchemy import delete, select
 
 from contracts.digests import sha256_digest
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowed, NotFound, UnprocessableError
@@ -46,7 +46,7 @@ class PolicyService:
         """A network's policy as it is now. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
         with self.database.read() as unit:
-            node_of_unit(unit, node)
+            require_node(unit, node)
             newest = _newest_policy(unit, node)
         if newest is None:
             raise NotFound(f"{node} has declared no policy")
@@ -56,7 +56,7 @@ class PolicyService:
         """The versions of a network's policy, oldest first. Raises NotAllowed, NotFound."""
         permissions.require_node(caller, node)
         with self.database.read() as unit:
-            node_of_unit(unit, node)
+            require_node(unit, node)
             return unit.page(select(PolicyVersion).filter_by(node=node), PolicyVersion.version, after, limit)
 
     def publish_policy(
@@ -72,7 +72,7 @@ class PolicyService:
         require_operator(caller, node)
         canonical = _canonical(document)
         with self.database.write() as unit:
-            node_of_unit(unit, node)
+            require_node(unit, node)
             newest = _newest_policy(unit, node)
             check_version(NO_POLICY if newest is None else newest.digest, expected)
             digest = sha256_digest(canonical)

@@ -13,9 +13,9 @@ from contracts.api.nodes import NodeResponse, SignatureCheckResponse
 from contracts.digests import Digest
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.messages import Address, Signature
-from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import RelayRotation
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pages import Page
@@ -73,7 +73,7 @@ def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> Gove
 def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
     """One node."""
     with services.database.read() as unit:
-        return build_node_response(unit, node_of_unit(unit, node), unit[NameRepository].names().get(node))
+        return build_node_response(unit, require_node(unit, node), unit[NameRepository].names().get(node))
 
 
 # What a node signs is proof enough; still, an operator speaks for its own node only.
@@ -85,7 +85,7 @@ def rotate_signer(
 ) -> IntentResponse:
     """Relay the replacement of a node's signing key."""
     permissions.require_node(caller, node)
-    return intent_view(services[MessageService].relay_rotation(node, call))
+    return build_intent_response(services[MessageService].relay_rotation(node, call))
 
 
 @router.post("/{node}/signature-checks")

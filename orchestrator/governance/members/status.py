@@ -7,7 +7,7 @@ from sqlalchemy import case, select
 
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, derive_site_state
-from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound
@@ -33,7 +33,7 @@ class StatusService:
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
-            node_of_unit(unit, node)
+            require_node(unit, node)
             before = load_statuses(unit, node).get(node, NO_STATUS)
             unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s))
             known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
@@ -100,7 +100,7 @@ def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
 
 def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse]:
     """Of each network that ever approved a task, for all roles. Three statements. Raises NotFound."""
-    digest = task_of_unit(unit, task).terms.spec_digest
+    digest = require_task(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()
     reported: dict[str, list[TaskEgress]] = defaultdict(list)
     for node, text in unit.execute(select(Site.node, case((Site.summary.contains(digest), Site.summary)))):

@@ -7,7 +7,7 @@ from fastapi import APIRouter, Path, Response
 from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus
-from orchestrator.chain.projection.lookups import node_of_unit
+from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.pages import Page
 from orchestrator.governance.members.policies import PolicyService
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
@@ -33,7 +33,7 @@ def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> Net
     """A network's sites, by name, and what ails them; an operator sees those of its own network."""
     permissions.require_node(caller, node)
     with services.database.read() as unit:
-        node_of_unit(unit, node)
+        require_node(unit, node)
         return load_statuses(unit, node).get(node, NO_STATUS)
 
 
@@ -53,7 +53,7 @@ def list_egress(
     permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
     with services.database.read() as unit:
-        node_of_unit(unit, node)
+        require_node(unit, node)
         found = load_egress(unit, node)
     return listing.response(
         Page.within(found, paging.after(listing), paging.limit, lambda each: (each.site,))

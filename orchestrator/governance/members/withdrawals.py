@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from contracts.api.lineage import find_descendants
 from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
-from orchestrator.chain.projection.lookups import round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
@@ -40,7 +40,7 @@ class WithdrawalService:
         """Keep a network's withdrawal. Raises NotAllowed, NotFound, UnprocessableError, Conflict."""
         require_operator(caller, node)
         with self.database.write() as unit:
-            round_of_unit(unit, task, first_round)
+            require_round(unit, task, first_round)
             if unit[ProjectionRepository].approval(task, node) is None:
                 raise UnprocessableError(f"{node} never approved task {task}", code="not_approved")
             if unit.count(Withdrawal, Withdrawal.node == node, Withdrawal.remedy.is_(None)) >= MAX_OPEN:
@@ -58,7 +58,7 @@ class WithdrawalService:
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
                 return found
             if next_task is not None:
-                task_of_unit(unit, next_task)
+                require_task(unit, next_task)
                 if next_task <= found.task:
                     raise UnprocessableError(f"next_task must be a later task than {found.task}")
                 if any((model.task, model.round) == (next_task, 0) for model in found.models):

@@ -10,7 +10,7 @@ from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.export import last_row_number, log_pieces
 from orchestrator.audit.tables import AuditEpoch
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.errors import NotFound
@@ -34,7 +34,7 @@ class EvidenceService:
     def bundle(self, task: int) -> Generator[bytes]:
         """A task's bundle. Raises NotFound, before the first piece is asked for."""
         with self.database.read() as unit:
-            state, epochs = task_of_unit(unit, task), select(AuditEpoch).order_by(AuditEpoch.first)
+            state, epochs = require_task(unit, task), select(AuditEpoch).order_by(AuditEpoch.first)
             index = Index(
                 task=task,
                 spec_digest=state.terms.spec_digest,

@@ -19,7 +19,7 @@ from contracts.protocol.phase import Phase
 from contracts.task.data import strata_of
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import UnitOfWork
@@ -42,11 +42,11 @@ def build_processing_record(
     unit: UnitOfWork, artifacts: ArtifactStore, options: AppOptions, task: int
 ) -> ProcessingRecordResponse:
     """The record; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
-    state, names = task_of_unit(unit, task), unit[NameRepository].names()
+    state, names = require_task(unit, task), unit[NameRepository].names()
     projection, spec = unit[ProjectionRepository], stored_spec(artifacts, state.terms.spec_digest)
     rounds = projection.rounds_after(task, 0, state.rounds_requested)
     sent = {
-        kind: Counter(node for each in rounds for node in each.answered(phase))
+        kind: Counter(node for each in rounds for node in each.submitters(phase))
         for kind, (phase, _) in _TRANSFERS.items()
     }
     newest = {proposal.node: proposal.report_digest for each in rounds for proposal in each.proposals}
@@ -54,7 +54,7 @@ def build_processing_record(
     is_set_up = {"tls": options.is_https, "single_sign_on": options.identity_provider is not None}
     return ProcessingRecordResponse.from_source(
         state,
-        task_name=unit[NameRepository].of_task(state.terms.spec_digest),
+        task_name=unit[NameRepository].get_task_name(state.terms.spec_digest),
         status=task_status(state),
         spec_digest=state.terms.spec_digest,
         rounds_planned=state.terms.rounds,

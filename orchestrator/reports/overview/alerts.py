@@ -10,7 +10,7 @@ from contracts.api.nodes import NetworkStatusResponse
 from contracts.api.overview import Alert, OverviewResponse, ProblemKind
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
-from orchestrator.chain.rpc_health.tables import Verdict
+from orchestrator.chain.rpc_health.tables import EndpointHealth
 from orchestrator.database.alerts.tables import Notice
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import filter_member_signatures
@@ -180,7 +180,7 @@ def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
             deliveries.error.is_not(None),
         ),
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
-        _row("endpoint", detail=Verdict.fault).where(Verdict.fault.is_not(None)),
+        _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
         # A task that waits for approvals is among the decisions; the hub is not ill of it.
         _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
     )

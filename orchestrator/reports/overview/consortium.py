@@ -34,7 +34,7 @@ class Consortium:
 
     def spec_name(self, digest: str) -> str:
         """A task that may not be on chain yet, as people call it."""
-        return self.unit[NameRepository].of_task(digest) or f"{digest[:6]}…{digest[-4:]}"
+        return self.unit[NameRepository].get_task_name(digest) or f"{digest[:6]}…{digest[-4:]}"
 
     @cached_property
     def nodes(self) -> dict[str, NodeResponse]:

@@ -11,7 +11,7 @@ from contracts.api.base import NonNegativeInt
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
-from orchestrator.chain.projection.lookups import round_of_unit
+from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.common.errors import NotAllowed
 from orchestrator.database import UnitOfWork
@@ -54,7 +54,7 @@ def list_absences(
 ) -> AbsenceList:
     """Who did not hand in what a phase asked of it, or cannot at the moment, and why; by phase."""
     with services.database.read() as unit:
-        return _absent(unit, round_of_unit(unit, task, round_number))
+        return _absent(unit, require_round(unit, task, round_number))
 
 
 @router.put("/{round_number}/absences/{phase}", operation_id="report_absences")
@@ -72,7 +72,7 @@ def report_absences(
         AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items
     ]
     with services.database.write() as unit:
-        state = round_of_unit(unit, task, round_number)
+        state = require_round(unit, task, round_number)
         for note in notes:
             if note.node not in state.drawn:
                 raise NotAllowed(

@@ -9,7 +9,7 @@ from sqlalchemy import select, tuple_
 
 from contracts.api.comments import CommentKind, CommentResponse
 from contracts.protocol.settlement import Fault
-from orchestrator.chain.projection.lookups import node_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound
@@ -39,8 +39,8 @@ class CommentService:
         """A network says that it will not approve a task. Raises Conflict while its approval stands."""
         permissions.require_node(caller, node)
         with self.database.write() as unit:
-            node_of_unit(unit, node)
-            if node in task_of_unit(unit, task).approved:
+            require_node(unit, node)
+            if node in require_task(unit, task).approved:
                 raise Conflict("the network has approved the task; `collegium node revoke` takes that back")
             return self._save(unit, caller, "declined", (task, 0, node), request)
 

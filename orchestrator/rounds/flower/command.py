@@ -40,7 +40,7 @@ def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
         raise FlowerError(f"flwr {arguments[0]} gave no answer in {timeout_s:.0f} s") from error
     except OSError as error:
         raise FlowerError(f"flwr cannot be started: {error.strerror}") from error
-    return _answer(arguments[0], done)
+    return _parse_output(arguments[0], done)
 
 
 def register_node(home: Path, node: str, public_key: str) -> bool:
@@ -72,22 +72,24 @@ def _environment(home: Path) -> dict[str, str]:
     }
 
 
-def _answer(subcommand: str, done: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
+def _parse_output(subcommand: str, done: subprocess.CompletedProcess[bytes]) -> dict[str, Any]:
     text = done.stdout.decode(errors="replace")
     start = text.find("{")
     try:
         # Some notes may precede the JSON.
-        answer = json.loads(text[start:]) if start >= 0 else None
+        result = json.loads(text[start:]) if start >= 0 else None
     except json.JSONDecodeError:
-        answer = None
-    if not isinstance(answer, dict):
-        said = quote(text + done.stderr.decode(errors="replace"))
-        raise FlowerError(f"flwr {subcommand} ended with code {done.returncode}: {said}")
-    if answer.get("success") is not True:
-        raise FlowerError(f"flwr {subcommand} failed: {quote(str(answer.get('error-message', text)))}")
-    return answer
+        result = None
+    if not isinstance(result, dict):
+        output = summarize_output(text + done.stderr.decode(errors="replace"))
+        raise FlowerError(f"flwr {subcommand} ended with code {done.returncode}: {output}")
+    if result.get("success") is not True:
+        raise FlowerError(
+            f"flwr {subcommand} failed: {summarize_output(str(result.get('error-message', text)))}"
+        )
+    return result
 
 
-def quote(text: str) -> str:
+def summarize_output(text: str) -> str:
     """The beginning of what a command said, on one line."""
     return " ".join(text.split())[:_QUOTED_CHARACTERS]

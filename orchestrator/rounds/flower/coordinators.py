@@ -19,7 +19,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns
+from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns
 from orchestrator.rounds.flower.tables import ERROR_LENGTH, UNFINISHED, FlowerRunRecord, FlowerRunStatus
 
 LOST_AFTER_S = 30
@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 
 
 @dataclass
-class Coordinators:
+class CoordinatorRuns:
     """The hub's Flower runs; ``follow_every_s`` apart, because asking costs seconds of CPU."""
 
     database: Database
@@ -41,7 +41,7 @@ class Coordinators:
         default_factory=lambda: ThreadPoolExecutor(max_workers=1, thread_name_prefix="flower")
     )
     _busy: dict[int, Future[None]] = field(default_factory=dict)
-    _asked_unix_s: dict[int, int] = field(default_factory=dict)
+    _polled_unix_s: dict[int, int] = field(default_factory=dict)
 
     def start(self, run: FlowerRunRecord) -> None:
         """Submit a recorded run, soon."""
@@ -50,7 +50,7 @@ class Coordinators:
     def follow(self) -> bool:
         """Ask after runs whose turn it is; whether a submission or an answer came in since the last call."""
         done = [number for number, future in self._busy.items() if future.done()]
-        answers = [self._busy.pop(number) for number in done]
+        finished = [self._busy.pop(number) for number in done]
         with self.database.read() as unit:
             query = select(FlowerRunRecord).where(FlowerRunRecord.status.in_(UNFINISHED))
             unfinished = unit.scalars(query.order_by(FlowerRunRecord.id)).all()
@@ -64,12 +64,12 @@ class Coordinators:
                 if has_elapsed(LOST_AFTER_S, run.changed_unix_s, now_unix_s):
                     self._save(run, "lost", error="the worker stopped while it submitted")
             elif has_elapsed(
-                self.follow_every_s, self._asked_unix_s.get(run.id, run.changed_unix_s), now_unix_s
+                self.follow_every_s, self._polled_unix_s.get(run.id, run.changed_unix_s), now_unix_s
             ):
-                self._asked_unix_s[run.id] = now_unix_s
-                self._busy[run.id] = self._thread.submit(self._ask, run)
-        for answer in answers:
-            answer.result()
+                self._polled_unix_s[run.id] = now_unix_s
+                self._busy[run.id] = self._thread.submit(self._poll, run)
+        for future_done in finished:
+            future_done.result()
         return bool(done)
 
     def close(self) -> None:
@@ -86,11 +86,11 @@ class Coordinators:
         run.run_id = run_id
         self._save(run, "running")
 
-    def _ask(self, run: FlowerRunRecord) -> None:
+    def _poll(self, run: FlowerRunRecord) -> None:
         assert run.run_id is not None, "only submitted runs are followed"
         try:
             status = self.flower.status(run.run_id)
-        except FlowerRunNotFound as error:
+        except FlowerRunNotFoundError as error:
             # It never comes back; the round gets another coordinator.
             self._save(run, "lost", error=str(error))
             return
@@ -111,7 +111,7 @@ class Coordinators:
         logger.info("the coordinator of round %d of task %d is %s", run.round, run.task, run.status)
 
 
-def wants_coordinator(
+def needs_coordinator(
     state: RoundState, runs: Sequence[FlowerRunRecord], is_due: bool, now_unix_s: int
 ) -> bool:
     """Whether to start a coordinator for an open round that had these runs, oldest first."""

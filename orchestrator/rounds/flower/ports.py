@@ -7,7 +7,7 @@ class FlowerError(Exception):
     """Flower could not be asked, refused, or answered with something unusable."""
 
 
-class FlowerRunNotFound(FlowerError):
+class FlowerRunNotFoundError(FlowerError):
     """Flower knows no such run: its SuperLink was started anew and kept nothing."""
 
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from orchestrator.rounds.flower.command import TIMEOUT_S, quote, run_flwr
-from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, RunStatus
+from orchestrator.rounds.flower.command import TIMEOUT_S, run_flwr, summarize_output
+from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, RunStatus
 
 _ENDED: dict[str, RunStatus] = {
     "finished:completed": "completed",
@@ -33,26 +33,28 @@ class FlowerCommandRuns:
     def submit(self, task: int, round_number: int) -> str:
         """Start the coordinator of a round; the run's id. Raises FlowerError."""
         run_config = f"task={task} round={round_number}"
-        answer = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
-        run_id = answer.get("run-id")
+        result = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
+        run_id = result.get("run-id")
         if not isinstance(run_id, str) or not run_id:
-            raise FlowerError(f"flwr run names no run: {quote(json.dumps(answer))}")
+            raise FlowerError(f"flwr run names no run: {summarize_output(json.dumps(result))}")
         return run_id
 
     def status(self, run_id: str) -> RunStatus:
         """Where a run stands. Raises FlowerError, FlowerRunNotFound."""
         try:
-            answer = self._flwr("list", self.connection, "--run-id", run_id)
+            result = self._flwr("list", self.connection, "--run-id", run_id)
         except FlowerError as error:
             if _NOT_FOUND in str(error):
-                raise FlowerRunNotFound(f"the SuperLink knows no run {run_id}") from error
+                raise FlowerRunNotFoundError(f"the SuperLink knows no run {run_id}") from error
             raise
-        match answer.get("runs"):
+        match result.get("runs"):
             case [{"status": str(status)}]:
                 known = _ENDED.get(status) or _ALIVE.get(status)
                 if known is not None:
                     return known
-        raise FlowerError(f"flwr list gives no status of run {run_id}: {quote(json.dumps(answer))}")
+        raise FlowerError(
+            f"flwr list gives no status of run {run_id}: {summarize_output(json.dumps(result))}"
+        )
 
     def _flwr(self, *arguments: str) -> dict[str, Any]:
         return run_flwr(self.home, self.timeout_s, *arguments)

@@ -28,7 +28,7 @@ class FlowerRunRecord(Record):
     error: Mapped[str | None] = mapped_column(String(ERROR_LENGTH), default=None)
 
 
-def runs_of_round(unit: Session, task: int, round_number: int) -> Sequence[FlowerRunRecord]:
+def list_round_runs(unit: Session, task: int, round_number: int) -> Sequence[FlowerRunRecord]:
     """A round's submissions, oldest first."""
     query = select(FlowerRunRecord).filter_by(task=task, round=round_number)
     return unit.scalars(query.order_by(FlowerRunRecord.id)).all()

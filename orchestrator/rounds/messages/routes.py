@@ -6,7 +6,7 @@ from http import HTTPStatus
 from fastapi import APIRouter, Response
 
 from contracts.api.ledger import IntentResponse
-from orchestrator.chain.outbox.rules import intent_view
+from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import (
     RelayAttestation,
     RelayCommit,
@@ -67,5 +67,5 @@ def attest(
 
 
 def _relay(services: Services, task: int, round_number: int, call: RoundMessageCall) -> Response:
-    intent = intent_view(services[MessageService].relay(task, round_number, call))
+    intent = build_intent_response(services[MessageService].relay(task, round_number, call))
     return json_answer(intent, HTTPStatus.ACCEPTED)

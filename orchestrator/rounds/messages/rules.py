@@ -81,7 +81,7 @@ def check_round_message(
     if not isinstance(call, RelayOpening | RelayReveal):
         refusal = f"the {kind} is not signed for {node.node}"
         require_signed(call.message, domain, call.signature, node.signer, accepted=accepted, refusal=refusal)
-    if node.node in state.answered(phase):
+    if node.node in state.submitters(phase):
         raise errors.Conflict(f"the chain holds the {kind} of {node.node} already")
 
 
@@ -99,7 +99,7 @@ def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> Non
 
 
 def _check_reveal(reveal: Reveal, state: RoundState) -> None:
-    vote = state.vote_of(reveal.node)
+    vote = state.get_vote(reveal.node)
     if vote is None or reveal.commitment != vote.commitment:
         raise errors.UnprocessableError(
             f"{reveal.node} has not committed to these scores and this salt", code="wrong_commitment"

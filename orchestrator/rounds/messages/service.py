@@ -23,7 +23,7 @@ from orchestrator.chain.ports import (
     RelayRotation,
     RoundMessageCall,
 )
-from orchestrator.chain.projection.lookups import chain_time_unix_s, node_of_unit, round_of_unit, task_of_unit
+from orchestrator.chain.projection.lookups import chain_time_unix_s, require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState
 from orchestrator.chain.rules import SignatureClaim
@@ -93,7 +93,7 @@ class MessageService:
                     raise known
                 if known is not None:
                     return known
-                task = task_of_unit(unit, request.call.message.task)
+                task = require_task(unit, request.call.message.task)
             self._check_artifacts(task.terms.spec_digest, request.call)
         return self._sent.ask(request)
 
@@ -119,7 +119,7 @@ class MessageService:
     ) -> list[Intent | Exception | None]:
         """For each its intent if it has one, or what is wrong with it; None for what may be recorded."""
         known = unit[OutboxRepository].by_keys([request.key for request in sent])
-        nodes = unit[ProjectionRepository].nodes_of({request.call.message.node for request in sent})
+        nodes = unit[ProjectionRepository].get_nodes({request.call.message.node for request in sent})
         outcomes: list[Intent | Exception | None] = []
         for request in sent:
             intent = known.get(request.key)
@@ -182,7 +182,7 @@ class MessageService:
             TooManyRequests, Unavailable: as ``SignatureService.accept``.
         """
         with self.database.read() as unit:
-            state = node_of_unit(unit, node)
+            state = require_node(unit, node)
         return self.signatures.is_valid(SignatureClaim(state.signer, digest, signature))
 
     def _relay_node_message(self, call: NodeMessageCall, accepted: SignatureClaim | None) -> Intent:
@@ -193,12 +193,12 @@ class MessageService:
                 return known
             if unit[ProjectionRepository].last_block() is None:
                 raise errors.Unavailable("the worker has not read the chain yet; try again in a moment")
-            node, now_unix_s = node_of_unit(unit, call.message.node), chain_time_unix_s(unit, self.clock)
+            node, now_unix_s = require_node(unit, call.message.node), chain_time_unix_s(unit, self.clock)
             admission.check_node_message(call, node, self.deployment, now_unix_s, accepted)
             if isinstance(call, RelayRotation):
                 admission.check_rotation(call.message, node)
             else:
-                task = task_of_unit(unit, call.message.task)
+                task = require_task(unit, call.message.task)
                 last = unit[ProjectionRepository].approval(task.task, node.node)
                 admission.check_approval(call.message, node, task, last.policy_digest if last else None)
             return self.allowance.enqueue(unit, known, key, call, self.clock.now_unix_s())
@@ -207,7 +207,7 @@ class MessageService:
         # A round is a long document that changes only with a block, and in a phase everybody speaks at once.
         message = request.call.message
         key = unit[ProjectionRepository].last_block(), message.task, message.round
-        state = self._last_round.get(key) or round_of_unit(unit, message.task, message.round)
+        state = self._last_round.get(key) or require_round(unit, message.task, message.round)
         self._last_round = {key: state}
         domain, now_unix_s = self.deployment.rounds_domain, chain_time_unix_s(unit, self.clock)
         admission.check_round_message(request.call, state, node, domain, now_unix_s, request.accepted)

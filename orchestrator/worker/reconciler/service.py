@@ -5,21 +5,21 @@ from dataclasses import dataclass
 
 from contracts.protocol.phase import Phase
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.outbox.rules import may_ask_again
+from orchestrator.chain.outbox.rules import is_retry_due
 from orchestrator.chain.ports import ChainReader, Claim
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import new_correlation_id
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.rounds.flower.coordinators import wants_coordinator
-from orchestrator.rounds.flower.tables import FlowerRunRecord, runs_of_round
+from orchestrator.rounds.flower.coordinators import needs_coordinator
+from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
 from orchestrator.worker.reconciler import rules as reconciler
-from orchestrator.worker.reconciler.rules import Send
+from orchestrator.worker.reconciler.rules import PlannedCall
 
 
 @dataclass(frozen=True)
-class Decided:
+class ReconcileResult:
     """What one look at the tasks led to: coordinators to submit now, and whether calls were queued."""
 
     runs: tuple[FlowerRunRecord, ...] = ()
@@ -35,10 +35,10 @@ class Reconciler:
     clock: Clock
     starts_coordinators: bool
     treasury: str | None = None
-    can_play: Callable[[TaskState], bool] | None = None
+    can_run_round: Callable[[TaskState], bool] | None = None
     """Whether a round of a task could be played now; one that could not would cost its nodes."""
 
-    def run_once(self) -> Decided:
+    def run_once(self) -> ReconcileResult:
         """Record what is due. Raises ChainError."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
@@ -47,31 +47,31 @@ class Reconciler:
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
         due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
         with self.database.read() as unit:
-            if not any(self._wanted(unit, tasks, due, block_unix_s)):
-                return Decided()
+            if not any(self._plan(unit, tasks, due, block_unix_s)):
+                return ReconcileResult()
         with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
-                return Decided()
+                return ReconcileResult()
             # Decided again under the write lock: the API may have written in between.
-            sends, rounds = self._wanted(unit, tasks, due, block_unix_s)
+            sends, rounds = self._plan(unit, tasks, due, block_unix_s)
             for send in sends:
                 _queue(unit, send, now_unix_s)
             runs = tuple(FlowerRunRecord(state.task, state.round, now_unix_s) for state in rounds)
             unit.add_all(runs)
-        return Decided(runs, has_queued=bool(sends))
+        return ReconcileResult(runs, has_queued=bool(sends))
 
     def _is_due(self, task: TaskState, block_unix_s: int) -> bool:
         """Whether the chain would take the task's next request or advance."""
         if reconciler.may_request(task, block_unix_s):
-            can_play = self.can_play is None or self.can_play(task)
-            return can_play and len(self.reader.seats(task.task)) >= task.terms.min_seats
+            can_run_round = self.can_run_round is None or self.can_run_round(task)
+            return can_run_round and len(self.reader.seats(task.task)) >= task.terms.min_seats
         return task.has_open_round and self.reader.is_due(task.task)
 
-    def _wanted(
+    def _plan(
         self, unit: UnitOfWork, tasks: list[TaskState], due: set[int], block_unix_s: int
-    ) -> tuple[list[Send], list[RoundState]]:
+    ) -> tuple[list[PlannedCall], list[RoundState]]:
         """The calls to queue, and the rounds that need a coordinator."""
-        sends, rounds, now_unix_s = list[Send](), list[RoundState](), self.clock.now_unix_s()
+        sends, rounds, now_unix_s = list[PlannedCall](), list[RoundState](), self.clock.now_unix_s()
         for task in tasks:
             state = (
                 unit[ProjectionRepository].round(task.task, task.rounds_requested)
@@ -82,7 +82,7 @@ class Reconciler:
             if task.terms.gate == self.treasury:
                 sends += [
                     send
-                    for send in reconciler.payments(task, state, block_unix_s)
+                    for send in reconciler.plan_payments(task, state, block_unix_s)
                     # Queued only once it is released, so that it is not delayed by a retry's backoff.
                     if not (
                         isinstance(send.call, Claim)
@@ -90,31 +90,31 @@ class Reconciler:
                     )
                 ]
             if task.task in due:
-                sends.append(reconciler.next_step(task, state))
+                sends.append(reconciler.plan_next_step(task, state))
             elif state is not None and state.phase is Phase.OPENING:
                 sends += _held_openings(unit, state)
             if state is not None and self.starts_coordinators:
-                runs = runs_of_round(unit, state.task, state.round)
-                if wants_coordinator(state, runs, task.task in due, now_unix_s):
+                runs = list_round_runs(unit, state.task, state.round)
+                if needs_coordinator(state, runs, task.task in due, now_unix_s):
                     rounds.append(state)
         known = unit[OutboxRepository].by_keys([send.key for send in sends]) if sends else {}
         last = unit[ProjectionRepository].last_block()
         taken = {
             key
             for key, intent in known.items()
-            if not (may_ask_again(intent, now_unix_s) or reconciler.went_astray(intent, last))
+            if not (is_retry_due(intent, now_unix_s) or reconciler.was_misapplied(intent, last))
         }
         return [send for send in sends if send.key not in taken], rounds
 
 
-def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[Send]:
+def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[PlannedCall]:
     # As ``message_key`` names them; Opening keeps the context of Training.
     prefix = f"proposal:{state.task}:{state.round}:{state.context}"
     held = unit[OutboxRepository].by_keys([f"{prefix}:{node}" for node in state.missing(Phase.OPENING)])
-    return reconciler.openings(state, (intent.call for intent in held.values()))
+    return reconciler.plan_openings(state, (intent.call for intent in held.values()))
 
 
-def _queue(unit: UnitOfWork, send: Send, now_unix_s: int) -> None:
+def _queue(unit: UnitOfWork, send: PlannedCall, now_unix_s: int) -> None:
     # No request caused it: the decision is the beginning of what can be followed.
     known, identifier = unit[OutboxRepository].by_key(send.key), new_correlation_id()
     if known is None:

@@ -16,7 +16,7 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.common.errors import NotFound
 from orchestrator.database import UnitOfWork
 from orchestrator.events import feed
@@ -104,13 +104,13 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
-    real = task_of_unit
+    real = require_task
 
     def hanging(unit: UnitOfWork, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
         return real(unit, task)
 
-    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", hanging)
+    monkeypatch.setattr("orchestrator.tasks.routes.require_task", hanging)
     with httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client:
         try:
             answer = client.get("/v1/tasks/1")
@@ -133,7 +133,7 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
         assert go_on.wait(DEADLINE_S)
         raise NotFound(node)
 
-    monkeypatch.setattr("orchestrator.governance.members.routes.node_of_unit", hanging)
+    monkeypatch.setattr("orchestrator.governance.members.routes.require_node", hanging)
     node = NETWORKS[0].address
     headers, most = rig.operator(node).headers, MAX_OF_ONE["operator"]
 
@@ -158,7 +158,7 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
         assert go_on.wait(DEADLINE_S)
         raise errors[task]
 
-    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", failing)
+    monkeypatch.setattr("orchestrator.tasks.routes.require_task", failing)
     try:
         for task in errors:
             answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.coordinator.headers, timeout=DEADLINE_S)

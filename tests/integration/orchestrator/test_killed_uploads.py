@@ -29,7 +29,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.attempts import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
-from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
+from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases, open_quick_records
 from tests.support.orchestrator_double_rig import ClockDouble
 
@@ -207,9 +207,9 @@ def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
         assert hub.rows() == 1, "the same again changes nothing"
         # What the dead process left stays while its upload could still go on, and goes then.
         left = len(hub.files())
-        hub.sweep(UNFINISHED_KEPT_S - 60)
+        hub.sweep(PARTIAL_UPLOAD_RETENTION_S - 60)
         assert len(hub.files()) == left
-        hub.sweep(UNFINISHED_KEPT_S + 60)
+        hub.sweep(PARTIAL_UPLOAD_RETENTION_S + 60)
         assert [file.name for file in hub.files()] == [DIGEST[2:]], step
         hub.sweep(KEPT_S + 60)
         assert hub.files() == []
@@ -225,7 +225,7 @@ def test_a_killed_upload_that_nobody_sends_again_is_removed(
     for step in range(1, steps + 1, 2):
         hub = make_hub()
         hub.upload_in_a_process(is_in_pieces, step)
-        hub.sweep(UNFINISHED_KEPT_S + 60)
+        hub.sweep(PARTIAL_UPLOAD_RETENTION_S + 60)
         assert all(file.name == DIGEST[2:] for file in hub.files())
         hub.sweep(KEPT_S + 60)
         assert hub.files() == []

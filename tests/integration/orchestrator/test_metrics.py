@@ -20,7 +20,7 @@ from sqlalchemy import delete
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.rpc_health.tables import Verdict
+from orchestrator.chain.rpc_health.tables import EndpointHealth
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.monitoring.metrics import HubCollector
 from tests.support.databases import Databases
@@ -121,16 +121,18 @@ def test_the_outbox_has_depth_and_age(rig: Rig) -> None:
 
 def test_what_is_wrong_with_the_chains_nodes_is_a_figure(rig: Rig) -> None:
     assert value(scrape(rig), "collegium_chain_disputed") == 0
-    lagging = Verdict("second RPC endpoint", 90, 1, "the second RPC endpoint is 10 blocks behind another")
+    lagging = EndpointHealth(
+        "second RPC endpoint", 90, 1, "the second RPC endpoint is 10 blocks behind another"
+    )
     with rig.database.write() as unit:
-        unit.add_all([Verdict("first RPC endpoint", 100, 1, None), replace(lagging, position=1)])
+        unit.add_all([EndpointHealth("first RPC endpoint", 100, 1, None), replace(lagging, position=1)])
     found = scrape(rig)
     for name, head, sound in (("first RPC endpoint", 100, 1), ("second RPC endpoint", 90, 0)):
         assert value(found, "collegium_rpc_endpoint_head_block", endpoint=name) == head
         assert value(found, "collegium_rpc_endpoint_sound", endpoint=name) == sound
     assert value(found, "collegium_chain_disputed") == 0
     with rig.database.write() as unit:
-        unit.execute(delete(Verdict))
+        unit.execute(delete(EndpointHealth))
         unit.add(replace(lagging, is_disputed=True))
     assert value(scrape(rig), "collegium_chain_disputed") == 1
 
@@ -213,13 +215,13 @@ def test_a_worker_tells_of_its_turns_and_of_the_chain(rig: Rig) -> None:
     try:
         thread.start()
         _eventually(
-            lambda: value(samples(httpx.get(url).text), "collegium_worker_turns_total", outcome="done")
+            lambda: value(samples(httpx.get(url).text), "collegium_worker_iterations_total", outcome="done")
         )
         name = "collegium_worker_last_success_timestamp_seconds"
         _eventually(lambda: value(samples(httpx.get(url).text), name) >= began_s)
         _eventually(lambda: value(samples(httpx.get(url).text), "collegium_indexer_lag_blocks") == 0)
         rig.chain.broken = True
-        failed = "collegium_worker_turns_total"
+        failed = "collegium_worker_iterations_total"
         _eventually(lambda: value(samples(httpx.get(url).text), failed, outcome="failed") > 0)
         assert value(samples(httpx.get(url).text), "collegium_chain_up") == 0
     finally:
@@ -250,9 +252,9 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
     rig.auditor.get("/v1/tasks/9")
     worker = rig.new_worker()
     worker.run_once()
-    worker.metrics.turn_done()
+    worker.metrics.record_success()
     with rig.database.write() as unit:
-        unit.merge(Verdict("first RPC endpoint", 100, 1, None))
+        unit.merge(EndpointHealth("first RPC endpoint", 100, 1, None))
     server = worker.metrics.serve("127.0.0.1", 0)
     try:
         told = samples(httpx.get(f"http://127.0.0.1:{server.server_port}/metrics").text)
@@ -291,7 +293,7 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
     rig.start_task()
     rig.play_round()
     with rig.database.write() as unit:
-        unit.merge(Verdict("first RPC endpoint", 100, 1, None))
+        unit.merge(EndpointHealth("first RPC endpoint", 100, 1, None))
     worker = samples(generate_latest(rig.new_worker().metrics.registry).decode())
     told = {
         re.sub(r"_(sum|count|created)$", "_bucket", each.name)

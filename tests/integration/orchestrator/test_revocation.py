@@ -25,7 +25,7 @@ from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey, WebhookService
 from orchestrator.webhooks.tables import Subscription
-from orchestrator.worker.housekeeping import forget_what_is_old
+from orchestrator.worker.housekeeping import delete_expired_rows
 from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
 from tests.integration.orchestrator.test_node_sign_in import KEY, challenge, redeem
 from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
@@ -138,7 +138,7 @@ def test_expiry_rotation_and_signing_out_revoke_nothing_and_do_not_break_the_cha
     lasting = hub.create_token(hub.load_session(cookie))
     hub.services[SessionService].close(cookie)
     hub.rig.clock.unix_s += 60
-    forget_what_is_old(hub.rig.database, hub.rig.clock)
+    delete_expired_rows(hub.rig.database, hub.rig.clock)
     assert hub.rig.admin.post(f"/v1/tokens/{root.token}/rotation").status_code == 201
     assert (hub.count_valid(root, short), hub.count_valid(lasting)) == (0, 1)
     hub.revoke(root)

@@ -11,7 +11,7 @@ from sqlalchemy.orm import Session
 from contracts.digests import sha256_digest
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.chain.projection.state import ResultState, key_of
+from orchestrator.chain.projection.state import ResultState, build_key
 from orchestrator.chain.projection.tables import DOCUMENTS
 from orchestrator.database.engine import open_engine, writing
 from tests.support.databases import Databases, statements
@@ -85,7 +85,7 @@ def test_a_round_is_read_without_the_others(rig: Rig) -> None:
     repeat_first_round(rig)
     with rig.database._reading.begin() as connection:
         connection.execute(
-            update(DOCUMENTS).filter_by(kind="round", key=key_of(1, 3)).values(body="unreadable")
+            update(DOCUMENTS).filter_by(kind="round", key=build_key(1, 3)).values(body="unreadable")
         )
     assert rig.auditor.get("/v1/tasks/1/rounds/3").status_code == 503
     assert [fault["round"] for fault in rig.get("/v1/tasks/1/rounds/2")["faults"]] == [2]

@@ -20,7 +20,7 @@ from orchestrator.models import evaluations
 from orchestrator.options import AppOptions
 from orchestrator.web.idempotency import service as idempotency
 from orchestrator.webhooks import service as webhooks
-from orchestrator.worker.housekeeping import EVENTS_KEPT_S, INVITES_KEPT_S, forget_what_is_old
+from orchestrator.worker.housekeeping import EVENT_RETENTION_S, INVITE_RETENTION_S, delete_expired_rows
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.support.orchestrator_rig import ADMIN, INITIAL_ADAPTER, NETWORKS
@@ -162,13 +162,13 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
 def test_what_is_old_is_forgotten(rig: Rig) -> None:
     rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "ttl_s": 3600})
     with rig.database.write() as unit:
-        unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENTS_KEPT_S)
+        unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENT_RETENTION_S)
         last = unit[StreamRepository].last_id()
-    forget_what_is_old(rig.database, rig.clock)
+    delete_expired_rows(rig.database, rig.clock)
     with rig.database.read() as unit:
         assert len(unit[StreamRepository].after(0, 1000)) == last
-    rig.clock.unix_s += EVENTS_KEPT_S + INVITES_KEPT_S
-    forget_what_is_old(rig.database, rig.clock)
+    rig.clock.unix_s += EVENT_RETENTION_S + INVITE_RETENTION_S
+    delete_expired_rows(rig.database, rig.clock)
     with rig.database.read() as unit:
         assert [event.id for event in unit[StreamRepository].after(0, 1000)] == [last], "numbers go on"
         assert unit.count(TokenRecord) == 0

@@ -14,7 +14,7 @@ from fastapi.testclient import TestClient
 
 from orchestrator.app import create_app
 from orchestrator.artifacts import downloads
-from orchestrator.chain.projection.lookups import task_of_unit
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.common.errors import TooManyRequests
 from orchestrator.database import UnitOfWork
 from orchestrator.identity.node_sign_in import NodeSignInService
@@ -205,14 +205,14 @@ def test_the_throttles_memory_is_bounded() -> None:
 
 def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, at_work = threading.Event(), threading.Semaphore(0)
-    real = task_of_unit
+    real = require_task
 
     def slow(unit: UnitOfWork, task: int) -> Any:
         at_work.release()
         assert go_on.wait(DEADLINE_S)
         return real(unit, task)
 
-    monkeypatch.setattr("orchestrator.tasks.routes.task_of_unit", slow)
+    monkeypatch.setattr("orchestrator.tasks.routes.require_task", slow)
     greedy = rig.operator(NETWORKS[0].address)
     with ThreadPoolExecutor(3 * MAX_OF_ONE["operator"]) as threads:
         asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_OF_ONE["operator"])]

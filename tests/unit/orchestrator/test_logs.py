@@ -11,7 +11,7 @@ import pytest
 from structlog.contextvars import clear_contextvars
 
 from contracts.api.ledger import IntentStatus
-from orchestrator.chain.outbox.logs import about
+from orchestrator.chain.outbox.logs import log_context
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import begin, correlation_id
@@ -72,7 +72,7 @@ def test_what_is_bound_stands_in_the_line(log: Log) -> None:
     begin("request-1")
     intent = Intent(5, "k", RequestRound(1), IntentStatus.QUEUED, 1, 0, correlation_id="request-0")
     log.logger.info("before")
-    with about(intent):
+    with log_context(intent):
         assert correlation_id() == "request-0"
         log.logger.info("meanwhile")
     begin("request-2")

@@ -58,7 +58,7 @@ class Around:
         self.upkeep = upkeep = Maintenance(
             self.settings, rig.database, rig.clock, rig.artifacts, chain, RELAYER
         )
-        rig.worker.reconciler = replace(rig.worker.reconciler, can_play=upkeep.may_request)
+        rig.worker.reconciler = replace(rig.worker.reconciler, can_run_round=upkeep.may_request)
         upkeep.run_due_checks()
         return list(rig.anonymous.get("/readyz").json()["warnings"])
 

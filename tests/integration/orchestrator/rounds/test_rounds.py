@@ -8,7 +8,7 @@ import pytest
 from contracts.protocol.governance_actions import NameHelper
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.rounds.flower.coordinators import LOST_AFTER_S
-from orchestrator.rounds.flower.tables import FlowerRunRecord, runs_of_round
+from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -92,7 +92,7 @@ def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(ri
     for _ in range(20):
         rig.turn()
     with rig.database.read() as unit:
-        tries = runs_of_round(unit, 1, 1)
+        tries = list_round_runs(unit, 1, 1)
     assert 2 <= len(tries) <= 6
     assert {run.status for run in tries} <= {"failed", "submitting"}
     rig.flower.is_down = False
@@ -106,7 +106,7 @@ def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> 
     rig.round_in("training")
     rig.turn_until(lambda: rig.flower.submitted == [(1, 1)])
     with rig.database.read() as unit:
-        assert runs_of_round(unit, 1, 1)[0].status == "lost"
+        assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
 
 def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
@@ -117,7 +117,7 @@ def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig
     del rig.flower.statuses["1"]
     rig.turn_until(lambda: len(rig.flower.submitted) == 2)
     with rig.database.read() as unit:
-        assert runs_of_round(unit, 1, 1)[0].status == "lost"
+        assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
 
 def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
@@ -128,11 +128,11 @@ def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
     rig.clock.unix_s += LOST_AFTER_S - 1
     other.follow()
     with rig.database.read() as unit:
-        assert runs_of_round(unit, 1, 1)[0].status == "submitting"
+        assert list_round_runs(unit, 1, 1)[0].status == "submitting"
     rig.clock.unix_s += 1
     other.follow()
     with rig.database.read() as unit:
-        assert runs_of_round(unit, 1, 1)[0].status == "lost"
+        assert list_round_runs(unit, 1, 1)[0].status == "lost"
     other.close()
 
 

@@ -12,7 +12,7 @@ from orchestrator.artifacts import folder as folder_module
 from orchestrator.audit.service import logged_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.worker.retention import UNFINISHED_KEPT_S, RetentionService
+from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, adapter, task_spec
@@ -157,10 +157,10 @@ def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
     )
     incoming = rig.artifacts._folder / "incoming"
     (part,) = incoming.iterdir()
-    os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S))
+    os.utime(part, (0, rig.clock.unix_s - PARTIAL_UPLOAD_RETENTION_S))
     retention(rig).sweep()
     assert part.exists()
-    os.utime(part, (0, rig.clock.unix_s - UNFINISHED_KEPT_S - 1))
+    os.utime(part, (0, rig.clock.unix_s - PARTIAL_UPLOAD_RETENTION_S - 1))
     retention(rig).sweep()
     assert list(incoming.iterdir()) == []
 

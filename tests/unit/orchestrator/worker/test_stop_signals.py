@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from orchestrator.worker.loop import set_at_signals
+from orchestrator.worker.loop import set_event_on_signals
 
 DEADLINE_S = 20.0
 
@@ -23,7 +23,7 @@ def handler_as_before() -> Iterator[None]:
 @pytest.mark.timeout(2 * DEADLINE_S)
 def test_a_signal_that_interrupts_the_wait_itself() -> None:
     stop = threading.Event()
-    set_at_signals(stop, [signal.SIGUSR1])
+    set_event_on_signals(stop, [signal.SIGUSR1])
     # As ``stop.wait()`` does for some instructions, before it lets go of the lock and after it has it again.
     with stop._cond:  # type: ignore[attr-defined]
         os.kill(os.getpid(), signal.SIGUSR1)

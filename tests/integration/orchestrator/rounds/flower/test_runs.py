@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFound, FlowerRuns, RunStatus
+from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
 from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from tests.support.flower_rig import FlowerRig
 from tests.support.orchestrator_double_rig import FlowerDouble
@@ -103,7 +103,7 @@ def test_a_run_from_its_start_to_its_end(setting: Setting) -> None:
 
 
 def test_a_run_that_does_not_exist(setting: Setting) -> None:
-    with pytest.raises(FlowerRunNotFound):
+    with pytest.raises(FlowerRunNotFoundError):
         setting.runs.status("12345")
 
 
