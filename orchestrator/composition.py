@@ -10,13 +10,13 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import AuditedRecords, AuditService
+from orchestrator.audit.service import AuditedDatabase, AuditService
 from orchestrator.chain.outbox.gas_allowance import GasAllowance
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.clock import Clock
-from orchestrator.database import Database, DatabaseRecords, open_records
+from orchestrator.database import Database, SqlDatabase, connect_database
 from orchestrator.events.feed import EventFeed
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.drafts.service import DraftService
@@ -63,7 +63,7 @@ def build_services(
     contract_signers: ContractSigners | None,
 ) -> Services:
     """The services over given adapters."""
-    database = AuditedRecords(unaudited, clock)
+    database = AuditedDatabase(unaudited, clock)
     tokens, throttle = TokenService(database, clock), Throttle(options.limits)
     signatures = SignatureService(contract_signers, throttle)
     actions = GovernanceActionService(database, artifacts, deployment, clock, signatures)
@@ -102,9 +102,9 @@ def build_services(
     )
 
 
-def open_database(settings: Settings) -> DatabaseRecords:
+def open_database(settings: Settings) -> SqlDatabase:
     """The records that the settings name."""
-    return open_records(settings.database_url)
+    return connect_database(settings.database_url)
 
 
 def open_signers(settings: Settings, deployment: Deployment) -> ContractSigners | None:

@@ -40,7 +40,7 @@ class DeliveryStatus(StrEnum):
 
 
 class DeliveryResponse(ResponseModel):
-    """One event for one receiver; ``answered`` is the status of its last answer."""
+    """One event for one receiver; ``response_status`` is the status of its last answer."""
 
     id: int
     message_id: str
@@ -49,5 +49,5 @@ class DeliveryResponse(ResponseModel):
     attempts: int
     next_unix_s: int
     changed_unix_s: int
-    answered: int | None
+    response_status: int | None
     error: str | None

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Literal, Self
 
 from contracts.api.base import AddressText, ResponseModel
-from contracts.api.status import Ailment, PrivacyBudget, SiteState, TaskEgress
+from contracts.api.status import PrivacyBudget, SiteProblem, SiteState, TaskEgress
 from contracts.digests import Digest
 
 
@@ -41,7 +41,7 @@ class SiteResponse(ResponseModel):
 
     name: str
     state: SiteState
-    problem: Ailment | None
+    problem: SiteProblem | None
     since_unix_s: int
     certificate_expires_unix_s: int | None
     summary_unix_s: int | None
@@ -85,7 +85,7 @@ class PrivacySpentResponse(ResponseModel):
         trained = [each for each in egress if each.count("update")]
         spent = [each.privacy for each in trained if each.privacy is not None]
         is_bounded = bool(spent) and len(spent) == len(trained)
-        has_noise = any(left.with_noise for each in trained for left in each.departures)
+        has_noise = any(left.with_noise for each in trained for left in each.totals)
         of_updates: Literal["always", "sometimes", "never"] = (
             "always" if is_bounded else "sometimes" if has_noise else "never"
         )

@@ -17,7 +17,7 @@ HEARTBEATS_FILE = "sites.json"
 STATUS_FILE = "status.json"
 """The result of the inner tier's command ``status``: a ``NetworkStatus``."""
 
-Ailment = Literal[
+SiteProblem = Literal[
     "not_connected",
     "server_unreachable",
     "stopped",
@@ -67,12 +67,12 @@ class TaskEgress(_StatusModel):
     """What left a hospital for a task spec; ``privacy`` is null unless there are updates, all with noise."""
 
     spec_digest: Digest
-    departures: Annotated[tuple[EgressTotals, ...], Field(max_length=5)]
+    totals: Annotated[tuple[EgressTotals, ...], Field(max_length=5)]
     privacy: Privacy | None
 
     def count(self, *kinds: EgressKind) -> int:
         """How many of these kinds left."""
-        return sum(each.count for each in self.departures if each.kind in kinds)
+        return sum(each.count for each in self.totals if each.kind in kinds)
 
 
 class EgressSummary(_StatusModel):
@@ -92,7 +92,7 @@ class SiteHeartbeat(_StatusModel):
     """What a site's answers in an inner job tell of it. ``keeps_summary``: its last one still holds."""
 
     name: Name
-    problem: Ailment | None = None
+    problem: SiteProblem | None = None
     certificate_expires_unix_s: UnixSeconds | None = None
     summary: EgressSummary | None = None
     keeps_summary: StrictBool = True
@@ -118,7 +118,7 @@ class SiteStatus(_StatusModel):
     """A hospital of a network. Without ``shares_summary`` the hub forgets the summary that it has of it."""
 
     name: Name
-    problem: Ailment | None = None
+    problem: SiteProblem | None = None
     certificate_expires_unix_s: UnixSeconds | None = None
     shares_summary: StrictBool = False
 
@@ -136,7 +136,7 @@ class NetworkStatus(_StatusModel):
         return self
 
 
-def derive_site_state(problem: Ailment | None) -> SiteState:
+def derive_site_state(problem: SiteProblem | None) -> SiteState:
     """Whether a site with that problem can work."""
     if problem is None or problem == "certificate_expiring":
         return "ready"

@@ -14,7 +14,7 @@ from collegium.chain.client import Rpc
 from deploy.hub import expiry_checks
 from deploy.hub.superlink_nodes import SuperLinkNodes, fetch_superlink_nodes
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.audit.service import AuditedRecords
+from orchestrator.audit.service import AuditedDatabase
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
@@ -118,7 +118,7 @@ class Maintenance:
         home, token_file, nodes = self.settings.flower_home, self.settings.coordinator_token_file, None
         try:
             if token_file is not None:
-                TokenService(AuditedRecords(self.database, self.clock), self.clock).keep_coordinator(
+                TokenService(AuditedDatabase(self.database, self.clock), self.clock).keep_coordinator(
                     token_file
                 )
             nodes = None if home is None else fetch_superlink_nodes(home)

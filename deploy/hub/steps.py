@@ -20,7 +20,7 @@ from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units
 from deploy.system import ensure_system_user
-from orchestrator.audit.service import AuditedRecords
+from orchestrator.audit.service import AuditedDatabase
 from orchestrator.cli.server import audit_local_operation, require_schema
 from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
@@ -143,7 +143,7 @@ def ensure_tokens(settings: Settings) -> Progress:
         SystemClock(),
     )
     with acting_as(find_service_user(settings)), closing(open_database(settings)) as plain:
-        database = AuditedRecords(plain, clock)
+        database = AuditedDatabase(plain, clock)
         tokens = TokenService(database, clock)
         for role in ("admin", "auditor"):
             if not (file := settings.token_folder / role).exists():

@@ -41,7 +41,7 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
 
 
 @dataclass(frozen=True)
-class AuditedRecords:
+class AuditedDatabase:
     """``Database`` whose writing units end with a row of the audit log, when they changed something."""
 
     database: Database

@@ -37,7 +37,7 @@ def dashboard_link(
 
 
 def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
-    from orchestrator.audit.service import AuditedRecords
+    from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import Conflict, NotFound
     from orchestrator.composition import open_database
@@ -52,7 +52,7 @@ def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
             closing(open_database(settings)) as database,
             attempting(attempt_here("dashboard_link")),
         ):
-            people = PeopleService(AuditedRecords(database, clock), clock)
+            people = PeopleService(AuditedDatabase(database, clock), clock)
             return people.link_from_here(name, is_new_admin=is_new_admin)
     except (NotFound, Conflict) as error:
         raise bad_input(str(error), error.code) from error

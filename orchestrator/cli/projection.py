@@ -59,7 +59,7 @@ def rebuild(
     were; started again, it goes on where it was.
     """
     from collegium.system.privileges import require_root_only
-    from orchestrator.audit.service import AuditedRecords
+    from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.database.lease.service import LeaseLost, WorkerLease
     from orchestrator.web.access.attempts import attempt_here, attempting
@@ -72,7 +72,7 @@ def rebuild(
         lease = WorkerLease(database, clock, _LEASE_HOLDER, max(settings.lease_s, _MAX_SWAP_S))
         try:
             with attempting(attempt_here("rebuild_projection")):
-                last = repair.rebuild(AuditedRecords(database, clock), lease)
+                last = repair.rebuild(AuditedDatabase(database, clock), lease)
         except LeaseLost as error:
             message = f"{error}; nothing was changed, start it again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
@@ -91,7 +91,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import OrchestratorError
     from orchestrator.composition import open_database
-    from orchestrator.database import open_records
+    from orchestrator.database import connect_database
     from orchestrator.migrations.migrate import migrate
     from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 
@@ -104,7 +104,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
     reader = open_reader(EndpointPool(resolve_setting(settings.chain_rpc_urls)), deployment)
     replica_url = f"sqlite:///{replica_file.absolute()}"
     migrate(replica_url)
-    database, replica = open_database(settings), open_records(replica_url)
+    database, replica = open_database(settings), connect_database(replica_url)
     try:
         yield ProjectionRepair(
             database, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)

@@ -133,7 +133,7 @@ class Database(Protocol):
         """
 
 
-class DatabaseRecords:
+class SqlDatabase:
     """``Database`` over a database that SQLAlchemy knows."""
 
     def __init__(self, engine: Engine) -> None:
@@ -178,9 +178,9 @@ class DatabaseRecords:
         self._reading.dispose()
 
 
-def open_records(database_url: str) -> DatabaseRecords:
+def connect_database(database_url: str) -> SqlDatabase:
     """The records in the database at a SQLAlchemy URL; a SQLite file's folder is made when missing."""
-    return DatabaseRecords(open_engine(database_url))
+    return SqlDatabase(open_engine(database_url))
 
 
 @contextmanager

@@ -131,14 +131,14 @@ class WebhookDeliveries:
             events = unit[StreamRepository].after(delivery.event - 1, 1)
         if subscription is None:
             return
-        answered, error = self._post(delivery, subscription, events[0])
+        response_status, error = self._post(delivery, subscription, events[0])
         now_unix_s = self.clock.now_unix_s()
         with self._lock, self.database.write() as unit:
             tried = unit.get(Delivery, delivery.id)
             # Not over what happened meanwhile: a replay, or another worker after this one took too long.
             if tried is None or tried != delivery:
                 return
-            tried.changed_unix_s, tried.answered = now_unix_s, answered
+            tried.changed_unix_s, tried.response_status = now_unix_s, response_status
             tried.error = None if error is None else error[:LONGEST_ERROR]
             if error is None:
                 tried.status = DeliveryStatus.DELIVERED
@@ -169,7 +169,7 @@ class WebhookDeliveries:
             return None, str(error)
         if 200 <= status < 300:
             return status, None
-        return status, f"the receiver answered with {status}"
+        return status, f"the receiver response_status with {status}"
 
 
 def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:

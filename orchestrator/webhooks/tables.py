@@ -51,7 +51,7 @@ class Delivery(Record):
     """When it is to be tried (again), while it is pending."""
     status: Mapped[str] = mapped_column(String(10), default=DeliveryStatus.PENDING)
     attempts: Mapped[int] = mapped_column(default=0)
-    answered: Mapped[int | None] = mapped_column(default=None)
+    response_status: Mapped[int | None] = mapped_column(default=None)
     """The status of the receiver's last answer."""
     error: Mapped[str | None] = mapped_column(String(LONGEST_ERROR), default=None)
     """Why the last attempt failed."""

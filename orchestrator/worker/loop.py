@@ -26,7 +26,7 @@ from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedRecords, LeaseLost, WorkerLease
+from orchestrator.database.lease.service import LeasedDatabase, LeaseLost, WorkerLease
 from orchestrator.governance.council.service import release_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
@@ -182,7 +182,7 @@ def build_worker(settings: Settings) -> Worker:
     lane = open_lane(endpoints, deployment, settings.relayer_key(), rules=rules)
     plain_database, clock = open_database(settings), SystemClock()
     lease = WorkerLease(plain_database, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
-    database = LeasedRecords(plain_database, lease)
+    database = LeasedDatabase(plain_database, lease)
     coordinators = _coordinators(settings, database, clock, lease)
     outlet = open_outlet(settings)
     leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))

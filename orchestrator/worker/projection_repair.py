@@ -11,7 +11,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference
 from orchestrator.common.errors import Conflict
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedRecords, WorkerLease
+from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.worker.indexer import Indexer
 
 _MAX_ATTEMPTS = 20
@@ -83,7 +83,7 @@ class ProjectionRepair:
         if (last := self._last_block_on_chain()) is not None:
             self.replica.follow(last)
         with lease.seized():
-            leased = LeasedRecords(database, lease)
+            leased = LeasedDatabase(database, lease)
             if (last := self._last_block_on_chain()) is None:
                 # Also what was mined on blocks that are gone has to be sent again: the indexer does both.
                 reader = lease.renewed_by(self.replica.reader, "blocks", "events")

@@ -14,7 +14,7 @@ import httpx
 
 from deploy.demo.ports import free_ports
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from tests.support.orchestrator_double_rig import DEPLOYMENT
@@ -68,7 +68,7 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
     """A hub on the database ``hub.sqlite3`` in the folder, which is made when it is not there."""
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
-    database = open_records(database_url)
+    database = connect_database(database_url)
     token = TokenService(database, SystemClock()).issue("admin", "benchmark")
     database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())

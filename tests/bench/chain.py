@@ -39,7 +39,7 @@ from deploy.demo.ports import free_ports
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from tests.bench._hub import process, wait_until_it_answers
@@ -214,7 +214,7 @@ def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) ->
     (folder / "deployment.json").write_bytes(deployment.to_json())
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
-    database = open_records(database_url)
+    database = connect_database(database_url)
     token = TokenService(database, SystemClock()).issue("admin", "benchmark")
     database.close()
     port = free_ports(1)[0]

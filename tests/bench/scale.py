@@ -30,7 +30,7 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import file_digest
 from contracts.task import TaskSpec
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._rows import Row
@@ -182,7 +182,7 @@ def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
 
 
 def _coordinators_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
-    database = open_records(hub.database_url)
+    database = connect_database(hub.database_url)
     (folder / "coordinator-token").write_text(
         TokenService(database, SystemClock()).issue("coordinator", "coordinator")
     )

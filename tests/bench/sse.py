@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from tests.bench._hub import ServedHub, served_hub
@@ -53,7 +53,7 @@ class Listener:
 def run() -> list[Row]:
     """The rows of ``sse``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder, served_hub(Path(folder)) as hub:
-        database = open_records(hub.database_url)
+        database = connect_database(hub.database_url)
         try:
             listeners, written_s, behind_s = asyncio.run(_follow(hub, database))
         finally:
@@ -68,7 +68,7 @@ def run() -> list[Row]:
     return [Row.at_most("sse.missing_events", wrong, "events", 0, how)]
 
 
-async def _follow(hub: ServedHub, database: DatabaseRecords) -> tuple[list[Listener], float, float]:
+async def _follow(hub: ServedHub, database: SqlDatabase) -> tuple[list[Listener], float, float]:
     chance = random.Random(1)
     listeners = [Listener(sorted(chance.sample(range(1, EVENTS), RECONNECTIONS))) for _ in range(LISTENERS)]
     gate = asyncio.Semaphore(CONNECTING_AT_ONCE)
@@ -85,7 +85,7 @@ async def _follow(hub: ServedHub, database: DatabaseRecords) -> tuple[list[Liste
     return listeners, written_s, max(listener.ended_s for listener in listeners) - began_s - written_s
 
 
-def _write(database: DatabaseRecords, kind: str, number: int) -> None:
+def _write(database: SqlDatabase, kind: str, number: int) -> None:
     node = f"0x{number % 8:040x}"
     with database.write() as unit:
         unit[StreamRepository].append(Announcement(kind, 1, 1, node, {"number": number}), int(time.time()))

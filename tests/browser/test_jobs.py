@@ -280,7 +280,7 @@ def test_an_operator_sees_its_sites_what_left_them_and_its_points(whole: Consort
         "sites": [{"name": "North", "shares_summary": True}, {"name": "South", "problem": "model_missing"}]
     }
     sent = {"kind": "update", "count": 3, "size_bytes": 600, "last_unix_s": int(time.time()), "with_noise": 0}
-    summary = {"spec_digest": whole.world.specs[1].digest, "departures": [sent], "privacy": None}
+    summary = {"spec_digest": whole.world.specs[1].digest, "totals": [sent], "privacy": None}
     assert whole.hub.ask("PUT", sites, status, "operator").is_success
     assert whole.hub.ask(
         "PUT", f"{sites}/North/egress", {"tasks": [summary], "budget": None}, "operator"

@@ -24,7 +24,7 @@ from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
 from tests.chain.world import World, wait_until
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import NO_LIMITS, ClockDouble
 
 
@@ -34,7 +34,7 @@ class Hub:
     def __init__(self, world: World, folder: Path, public_url: str = AppOptions.public_url) -> None:
         self.world, reader, deployment = world, world.reader, world.deployment
         self.clock = clock = ClockDouble(reader.head().timestamp_unix_s)
-        self.database = database = open_quick_records(new_database(folder))
+        self.database = database = open_test_database(new_database(folder))
         store = FolderArtifactStore(folder / "stored", 1 << 16)
         signers = RpcContractSigners([world.anvil.rpc_url], deployment)
         options, rules = AppOptions(public_url, NO_LIMITS), OutboxRules(confirmations=50)

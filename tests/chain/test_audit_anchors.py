@@ -21,11 +21,11 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.chain.world import World, wait_until
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import ClockDouble
 
 RELAYER = str(Account.from_key(RICH_KEYS[1]).address)
@@ -43,7 +43,7 @@ class Log:
         self.world = world
         self.folder = folder
         self.url = new_database(folder)
-        self.database: DatabaseRecords = open_quick_records(self.url)
+        self.database: SqlDatabase = open_test_database(self.url)
         self.clock = ClockDouble(unix_s=1_000)
         self.anchoring = AuditAnchoring(self.database, self.clock, epoch_s=600, epoch_rows=5)
         self.outbox = self.new_outbox()

@@ -19,7 +19,7 @@ from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import NO_EXPIRY_UNIX_S, ScriptedNode, World, wait_until
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import NO_LIMITS
 
 ALLOWANCE = 100_000
@@ -32,7 +32,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
 ) -> None:
     world, clock = make_world(groups=(1, 2)), SystemClock()
     node, other = world.nodes.values()
-    database = open_quick_records(new_database(tmp_path))
+    database = open_test_database(new_database(tmp_path))
     indexer = Indexer(database, world.reader, clock, world.deployment.block, 0)
     outbox = OutboxProcessor(database, world.lane, world.reader, clock, OutboxRules(confirmations=0))
     service = MessageService(

@@ -12,11 +12,11 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import World
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import ClockDouble
 
 runner = CliRunner()
@@ -30,7 +30,7 @@ class Hub:
         self.file = folder / "hub.sqlite3"
         self.scratch = folder / "scratch"
         self.scratch.mkdir()
-        self.database: DatabaseRecords = open_quick_records(self.url)
+        self.database: SqlDatabase = open_test_database(self.url)
         deployment = folder / "deployment.json"
         deployment.write_bytes(world.deployment.to_json())
         self.environment = {

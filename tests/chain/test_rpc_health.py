@@ -14,10 +14,10 @@ from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpo
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from tests.chain.provider import AnswerWithError, tampering_proxy
 from tests.chain.world import World
-from tests.support.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_test_database
 
 NOWHERE = "http://127.0.0.1:1"
 CONFIRMATIONS = 2
@@ -41,7 +41,7 @@ class Watch:
     """The service over two endpoints, and what came of it."""
 
     service: RpcHealthCheck
-    database: DatabaseRecords
+    database: SqlDatabase
     clock: Clock
     avoided: list[str] = field(default_factory=list)
 
@@ -54,8 +54,8 @@ class Watch:
 
 
 @pytest.fixture
-def database(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
-    database = open_quick_records(databases.new(tmp_path))
+def database(tmp_path: Path, databases: Databases) -> Iterator[SqlDatabase]:
+    database = open_test_database(databases.new(tmp_path))
     yield database
     database.close()
 
@@ -66,7 +66,7 @@ def _all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.chain.rpc_health.service._MAX_BLOCKS", 100_000)
 
 
-def watch_over(database: DatabaseRecords, world: World, *urls: str) -> Watch:
+def watch_over(database: SqlDatabase, world: World, *urls: str) -> Watch:
     clock, avoided = Clock(), list[str]()
 
     def avoid(names: Any) -> None:
@@ -130,7 +130,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
 )
 def test_a_node_that_lags_or_lies_is_named(
     played: World,
-    database: DatabaseRecords,
+    database: SqlDatabase,
     caplog: pytest.LogCaptureFixture,
     alter: Alter,
     words: str | None,
@@ -153,7 +153,7 @@ def test_a_node_that_lags_or_lies_is_named(
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))
 
 
-def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: DatabaseRecords) -> None:
+def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: SqlDatabase) -> None:
     url, alters = played.anvil.rpc_url, [other_hash]
     with tampering_proxy(url, lambda request, result: alters[0](request, result)) as tampered:
         watch = watch_over(database, played, url, tampered)
@@ -163,7 +163,7 @@ def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: Databa
         assert [verdict.fault for verdict in watch.look()] == [None, None]
 
 
-def test_it_looks_now_and_then_only(played: World, database: DatabaseRecords) -> None:
+def test_it_looks_now_and_then_only(played: World, database: SqlDatabase) -> None:
     asked: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:

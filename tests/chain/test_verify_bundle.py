@@ -20,12 +20,12 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from tests.chain.anvil import Anvil
 from tests.chain.stage import COUNCIL_LINE, GIVER, Acts, Stage
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(
     time_unix_s=1_000, principal="ada", role="admin", operation="o", outcome="done", correlation_id="c"
@@ -57,7 +57,7 @@ class Scene:
         return done.exit_code, done.output
 
 
-def three_more_rows(database: DatabaseRecords, stage: Stage) -> None:
+def three_more_rows(database: SqlDatabase, stage: Stage) -> None:
     with database.write() as unit:
         rows = [unit[AuditRepository].append(ENTRY) for _ in range(3)]
     stage.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number)
@@ -66,7 +66,7 @@ def three_more_rows(database: DatabaseRecords, stage: Stage) -> None:
 @pytest.fixture(scope="module")
 def scene(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("bundle")
-    stage, database = Stage(anvil, folder / "artifacts"), open_quick_records(new_database(folder))
+    stage, database = Stage(anvil, folder / "artifacts"), open_test_database(new_database(folder))
     task, deployment = stage.create_task(rounds=2), stage.deployment
     three_more_rows(database, stage)
     stage.play(task, stage.open_round(task), Acts())

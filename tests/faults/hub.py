@@ -29,7 +29,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import RUNNING_S
 from tests.faults.chain import Chain
@@ -128,7 +128,7 @@ class Hub:
         self.deployment = self.settings.deployment()
         self.domain = self.deployment.rounds_domain
         self.views = Views(self.deployment, self.chain.call)
-        self.database = open_records(self.settings.database_url)
+        self.database = connect_database(self.settings.database_url)
         self._open.callback(self.database.close)
 
     @property

@@ -27,7 +27,7 @@ from contracts.task import TaskSpec
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.settings import Settings
@@ -292,7 +292,7 @@ def opened_scene(
             "COLLEGIUM_POLL_S": "0.01",
             "COLLEGIUM_CONFIRMATIONS": "12",
         }
-        database = open_records(url)
+        database = connect_database(url)
         token = TokenService(database, SystemClock()).issue("admin", "admin")
         database.close()
         hub = Hub(chain, environment, folder, token, networks=networks)

@@ -206,12 +206,12 @@ def _second_task(story: Story, services: Services) -> None:
 
 def _summary(story: Story) -> EgressSummary:
     last = {"last_unix_s": story.time_unix_s - 200}
-    departures = [
+    totals = [
         {"kind": "update", "count": 2, "size_bytes": 13_107_400, "with_noise": 2, **last},
         {"kind": "scores", "count": 3, "size_bytes": 2_900, "with_noise": 0, **last},
     ]
     spent = {"epsilon": 2.6, "delta": 1e-6}
-    task = {"spec_digest": SPEC.digest, "departures": departures, "privacy": spent}
+    task = {"spec_digest": SPEC.digest, "totals": totals, "privacy": spent}
     return EgressSummary.model_validate({"tasks": [task], "budget": {**spent, "max_epsilon": 20.0}})
 
 

@@ -43,7 +43,7 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Limits
 from orchestrator.worker.indexer import Indexer
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.task_specs import task_spec
 
 TASK = 1
@@ -179,7 +179,7 @@ class Story:
 
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
-        self.database = open_quick_records(database_url or new_database(folder))
+        self.database = open_test_database(database_url or new_database(folder))
         self.artifacts = FolderArtifactStore(folder / "artifacts", 1 << 20)
         for data in (SPEC.canonical_bytes(), REPORT):
             self.artifacts.put(sha256_digest(data), [data])

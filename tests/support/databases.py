@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from sqlalchemy import event, inspect
 
-from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import open_engine
 from orchestrator.migrations.migrate import migrate
 from tests.support.postgresql import PostgresqlServer
@@ -93,9 +93,9 @@ def new_database(folder: Path) -> str:
     return f"sqlite:///{folder}/hub.sqlite3"
 
 
-def open_quick_records(database_url: str) -> DatabaseRecords:
+def open_test_database(database_url: str) -> SqlDatabase:
     """Records that do not wait for the disk at each commit: nobody pulls the plug of a test."""
-    database = open_records(database_url)
+    database = connect_database(database_url)
     if database_url.startswith("sqlite"):
         event.listen(database._reading, "connect", _do_not_sync)
     return database
@@ -131,7 +131,7 @@ class Statement:
 
 
 @contextmanager
-def statements(database: DatabaseRecords) -> Iterator[list[Statement]]:
+def statements(database: SqlDatabase) -> Iterator[list[Statement]]:
     """All that the records send to their database meanwhile."""
     sent: list[Statement] = []
 

@@ -22,7 +22,7 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.composition import WebhookOutlet, build_deliveries
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedRecords, WorkerLease
+from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
@@ -33,7 +33,7 @@ from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
 from tests.chain.wallets import account_that_signed
-from tests.support.databases import new_database, open_quick_records
+from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_rig import (
     BY_ADDRESS,
@@ -137,7 +137,7 @@ class Rig:
         self.clock = ClockDouble()
         self.chain = ChainDouble()
         self.lane = LaneDouble(self.chain)
-        self.database = open_quick_records(self.database_url)
+        self.database = open_test_database(self.database_url)
         self.artifacts = FolderArtifactStore(folder / "artifacts", ARTIFACT_LIMIT_BYTES)
         tokens = TokenService(self.database, self.clock)
         self.signers = ContractSignersDouble()
@@ -204,7 +204,7 @@ class Rig:
     def new_worker_among_others(self, name: str) -> Worker:
         """A worker that has just been started and acts only while it has the lease."""
         lease = WorkerLease(self.database, self.clock, name, LEASE_S)
-        database, lane = LeasedRecords(self.database, lease), lease.guard(self.lane, "broadcast")
+        database, lane = LeasedDatabase(self.database, lease), lease.guard(self.lane, "broadcast")
         outlet = replace(self.outlet, receivers=lease.guard(self.outlet.receivers, "post"))
         return self._worker(database, lane, lease.guard(self.flower, "submit"), lease, outlet)
 

@@ -19,7 +19,7 @@ from orchestrator.chain.ports import (
     SignedBatch,
     SignedTransaction,
 )
-from orchestrator.database import Database, DatabaseRecords, UnitOfWork
+from orchestrator.database import Database, SqlDatabase, UnitOfWork
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble
 from tests.support.orchestrator_rig import signed_action, task_terms
@@ -123,7 +123,7 @@ class MortalRecords:
 class Setting:
     """A database, a chain, and processes that come and go."""
 
-    database: DatabaseRecords
+    database: SqlDatabase
     chain: ChainDouble = field(default_factory=ChainDouble)
     clock: ClockDouble = field(default_factory=ClockDouble)
 

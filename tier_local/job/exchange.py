@@ -15,7 +15,7 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
-from contracts.api.status import Ailment, SiteHeartbeat
+from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import first_fault
@@ -337,7 +337,7 @@ def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
     return reported.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
 
 
-def _decode_site_issue(meta: Mapping[str, Any]) -> Ailment | None:
+def _decode_site_issue(meta: Mapping[str, Any]) -> SiteProblem | None:
     match meta.get(_FAILURE):
         case None:
             return None

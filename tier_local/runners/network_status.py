@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from contracts.api.status import Ailment, NetworkStatus, SiteStatus
+from contracts.api.status import NetworkStatus, SiteProblem, SiteStatus
 from tier_local.errors import JobFailedError
 from tier_local.network import Network
 from tier_local.provisioning.admin_session import list_connected_sites
@@ -21,7 +21,7 @@ def get_network_status(network: Network) -> NetworkStatus:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
     expiries = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
-    ailments: dict[str, Ailment | None] = dict.fromkeys(names, "server_unreachable")
+    ailments: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(OSError, JobFailedError):
         # A server that was not started again after a renewal still shows its old certificate.
         expiries.append(fetch_server_validity(kit)[1])

@@ -670,23 +670,23 @@ cure-policy_refused = Auf dem Rechner des Verbunds nennt <code>collegium node st
 cure-model_missing = In der Klinik holt <code>collegium hospital fetch-model</code> es.
 cure-failed = In der Klinik erprobt <code>collegium hospital doctor</code> die Arbeit im Kleinen.
 cure-certificate_expiring = In der Klinik beantragt <code>collegium hospital renew</code> ein neues.
-departure-update = { $n ->
+egress-update = { $n ->
         [one] 1 Modell-Update
        *[other] { $n } Modell-Updates
     }
-departure-figures = { $n ->
+egress-figures = { $n ->
         [one] 1 Satz
        *[other] { $n } Sätze
     } Kennzahlen
-departure-scores = { $n ->
+egress-scores = { $n ->
         [one] 1 Satz
        *[other] { $n } Sätze
     } Bewertungen
-departure-refusal = { $n ->
+egress-refusal = { $n ->
         [one] 1 Ablehnung
        *[other] { $n } Ablehnungen
     }
-departure-failure = { $n ->
+egress-failure = { $n ->
         [one] 1 Fehlermeldung
        *[other] { $n } Fehlermeldungen
     }

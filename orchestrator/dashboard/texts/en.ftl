@@ -671,23 +671,23 @@ cure-policy_refused = On the network's machine, <code>collegium node status</cod
 cure-model_missing = At the hospital, <code>collegium hospital fetch-model</code> gets it.
 cure-failed = At the hospital, <code>collegium hospital doctor</code> tries the work in small.
 cure-certificate_expiring = At the hospital, <code>collegium hospital renew</code> asks for a new one.
-departure-update = { $n ->
+egress-update = { $n ->
         [one] 1 model update
        *[other] { $n } model updates
     }
-departure-figures = { $n ->
+egress-figures = { $n ->
         [one] 1 set
        *[other] { $n } sets
     } of figures
-departure-scores = { $n ->
+egress-scores = { $n ->
         [one] 1 set
        *[other] { $n } sets
     } of scores
-departure-refusal = { $n ->
+egress-refusal = { $n ->
         [one] 1 refusal
        *[other] { $n } refusals
     }
-departure-failure = { $n ->
+egress-failure = { $n ->
         [one] 1 notice
        *[other] { $n } notices
     } of a failure

@@ -160,7 +160,7 @@ class WorkerLease:
 
 
 @dataclass(frozen=True)
-class LeasedRecords:
+class LeasedDatabase:
     """``Database`` whose writes are all done under the lease, or not at all."""
 
     database: Database

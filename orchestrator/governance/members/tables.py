@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from contracts.api.status import Ailment
+from contracts.api.status import SiteProblem
 from contracts.api.withdrawals import Remedy
 from orchestrator.database.base import Address, DigestText, Record, RowNumber
 
@@ -29,7 +29,7 @@ class Site(Record):
 
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     name: Mapped[str] = mapped_column(String(100), primary_key=True)
-    problem: Mapped[Ailment | None] = mapped_column(String(20))
+    problem: Mapped[SiteProblem | None] = mapped_column(String(20))
     since_unix_s: Mapped[int]
     certificate_expires_unix_s: Mapped[int | None] = mapped_column(default=None)
     summary: Mapped[str | None] = mapped_column(Text, deferred=True, default=None)

@@ -30,7 +30,7 @@ SILENT_NETWORK_S = 20 * 60
 """A node declares its status every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
 _MAX_FAULTS = _MAX_ACTIONS = 100
-_TROUBLES = get_args(ProblemKind)
+_PROBLEM_KINDS = get_args(ProblemKind)
 _REQUIRED_PERMISSIONS = {
     "enrolment": "list_enrolments",
     "withdrawal": "list_withdrawals",
@@ -55,12 +55,12 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
     decisions = [
         each
         for each in visible
-        if each.kind not in _TROUBLES and (each.kind in _OPERATOR_KINDS) == (reader.node is not None)
+        if each.kind not in _PROBLEM_KINDS and (each.kind in _OPERATOR_KINDS) == (reader.node is not None)
     ]
-    problems = [each for each in visible if each.kind in _TROUBLES]
+    problems = [each for each in visible if each.kind in _PROBLEM_KINDS]
     return OverviewResponse(
         decisions=sorted(decisions, key=lambda each: (each.until_unix_s or 1 << 62, each.since_unix_s or 0)),
-        problems=sorted(problems, key=lambda each: _TROUBLES.index(each.kind)),
+        problems=sorted(problems, key=lambda each: _PROBLEM_KINDS.index(each.kind)),
     )
 
 

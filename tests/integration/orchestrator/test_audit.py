@@ -24,7 +24,7 @@ from orchestrator.audit.tables import AuditRowRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import Database, UnitOfWork, open_records
+from orchestrator.database import Database, UnitOfWork, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tables import SessionRecord, TokenRecord
@@ -430,9 +430,9 @@ def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
 WRITER = """
 import sys
 from orchestrator.audit.queries import AuditFilter, AuditRepository
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from contracts.audit.log import AuditEntry
-records = open_records(sys.argv[1])
+records = connect_database(sys.argv[1])
 print("ready", flush=True)
 sys.stdin.readline()
 for number in range(int(sys.argv[3])):
@@ -460,7 +460,7 @@ def test_two_processes_write_one_chain(tmp_path: Path, databases: Databases) -> 
     for writer in writers:
         writer.communicate("go\n", timeout=60)
         assert writer.returncode == 0
-    database = open_records(url)
+    database = connect_database(url)
     with database.read() as unit:
         rows = list(unit[AuditRepository].rows(1, 1000))
     database.close()

@@ -18,7 +18,7 @@ from collegium.client.events import Event, EventStream
 from contracts.api.identity import Role
 from deploy.demo.ports import free_ports
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tokens import TokenService
@@ -41,7 +41,7 @@ class Hub:
 
     def __init__(self, folder: Path) -> None:
         self.database_url = new_database(folder)
-        self.database = open_records(self.database_url)
+        self.database = connect_database(self.database_url)
         self.tokens = TokenService(self.database, SystemClock())
         self.url = f"http://127.0.0.1:{free_ports(1)[0]}"
         (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())

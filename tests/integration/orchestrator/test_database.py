@@ -21,7 +21,7 @@ from orchestrator.chain.projection.state import (
     TreasuryState,
 )
 from orchestrator.common.errors import Conflict, RecordsUnavailable
-from orchestrator.database import DatabaseRecords, engine, open_records, turns
+from orchestrator.database import SqlDatabase, connect_database, engine, turns
 from orchestrator.database.engine import open_engine, writing
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -37,8 +37,8 @@ MAX_BASE_UNITS = (1 << 256) - 1
 
 
 @pytest.fixture
-def database(tmp_path: Path, databases: Databases) -> Iterator[DatabaseRecords]:
-    database = open_records(databases.new(tmp_path))
+def database(tmp_path: Path, databases: Databases) -> Iterator[SqlDatabase]:
+    database = connect_database(databases.new(tmp_path))
     yield database
     database.close()
 
@@ -59,7 +59,7 @@ def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
     opened.dispose()
 
 
-def test_a_unit_is_all_or_nothing(database: DatabaseRecords) -> None:
+def test_a_unit_is_all_or_nothing(database: SqlDatabase) -> None:
     def fail_halfway() -> None:
         with database.write() as unit:
             unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
@@ -73,21 +73,21 @@ def test_a_unit_is_all_or_nothing(database: DatabaseRecords) -> None:
         assert unit[StreamRepository].last_id() == 0
 
 
-def test_a_reading_unit_changes_nothing(database: DatabaseRecords) -> None:
+def test_a_reading_unit_changes_nothing(database: SqlDatabase) -> None:
     with database.read() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with database.read() as unit:
         assert unit[OutboxRepository].by_key("a") is None
 
 
-def test_a_key_is_taken_once(database: DatabaseRecords) -> None:
+def test_a_key_is_taken_once(database: SqlDatabase) -> None:
     with database.write() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with pytest.raises(Conflict), database.write() as unit:
         unit[OutboxRepository].add("a", Advance(1), 1, 0)
 
 
-def test_amounts_of_256_bits_survive(database: DatabaseRecords) -> None:
+def test_amounts_of_256_bits_survive(database: SqlDatabase) -> None:
     group, terms = (1 << 64) - 1, task_terms()
     money = TreasuryState(funded=MAX_BASE_UNITS, claimed={group: MAX_BASE_UNITS - 1})
     state = TaskState(1, terms, terms.initial_adapter_digest, points={group: -1}, treasury=money)
@@ -97,7 +97,7 @@ def test_amounts_of_256_bits_survive(database: DatabaseRecords) -> None:
         assert unit[ProjectionRepository].task(1) == state
 
 
-def test_the_newest_faults_are_by_block_and_not_by_task(database: DatabaseRecords) -> None:
+def test_the_newest_faults_are_by_block_and_not_by_task(database: SqlDatabase) -> None:
     older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MAX_BASE_UNITS, 9), changed_block=1)
     newer = replace(older, task=1, changed_block=2)
     with database.write() as unit:
@@ -108,7 +108,7 @@ def test_the_newest_faults_are_by_block_and_not_by_task(database: DatabaseRecord
         assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
 
 
-def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: DatabaseRecords) -> None:
+def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: SqlDatabase) -> None:
     first, second, third = (
         ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
     )
@@ -124,7 +124,7 @@ def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: Datab
         assert list(unit[ProjectionRepository].rows()) == []
 
 
-def test_a_document_of_another_version_says_how_it_is_mended(database: DatabaseRecords) -> None:
+def test_a_document_of_another_version_says_how_it_is_mended(database: SqlDatabase) -> None:
     with database.write() as unit:
         unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
         (row,) = unit[ProjectionRepository].rows()
@@ -135,7 +135,7 @@ def test_a_document_of_another_version_says_how_it_is_mended(database: DatabaseR
 
 def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> None:
     url = SqliteDatabases().new(tmp_path)
-    busy, other = open_records(url), open_records(url)
+    busy, other = connect_database(url), connect_database(url)
     stop = threading.Event()
 
     def keep_writing() -> int:
@@ -165,7 +165,7 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     url = SqliteDatabases().new(tmp_path)
     monkeypatch.setattr(engine, "LONGEST_WAIT_S", 0.05)
     monkeypatch.setattr(turns, "LONGEST_WAIT_S", 0.05)
-    one, other = open_records(url), open_records(url)
+    one, other = connect_database(url), connect_database(url)
     with one.write() as unit:
         unit[StreamRepository].append(Announcement("first"), 0)
         for database in (one, other):
@@ -177,7 +177,7 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     other.close()
 
 
-def test_many_writers_wait_for_one_another(database: DatabaseRecords) -> None:
+def test_many_writers_wait_for_one_another(database: SqlDatabase) -> None:
     def append(number: int) -> None:
         with database.write() as unit:
             # Reads first, then writes: without the lock taken at the start this would fail under contention.
@@ -193,7 +193,7 @@ def test_many_writers_wait_for_one_another(database: DatabaseRecords) -> None:
 
 
 def test_a_database_without_tables_is_unavailable(tmp_path: Path, databases: Databases) -> None:
-    database = open_records(databases.empty(tmp_path))
+    database = connect_database(databases.empty(tmp_path))
     with pytest.raises(RecordsUnavailable), database.read() as unit:
         unit[ProjectionRepository].nodes()
     database.close()

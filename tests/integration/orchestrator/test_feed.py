@@ -11,14 +11,14 @@ from typing import TypeVar
 import pytest
 
 from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement, StreamEvent
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
-from tests.support.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_test_database
 
 DEADLINE_S = 60.0
 READER = Principal("reader", "coordinator", 1 << 40, token=1)
@@ -28,7 +28,7 @@ READER = Principal("reader", "coordinator", 1 << 40, token=1)
 class Setting:
     """A database and a feed over it."""
 
-    database: DatabaseRecords
+    database: SqlDatabase
     feed: EventFeed
 
     def happen(self, count: int = 1) -> None:
@@ -39,7 +39,7 @@ class Setting:
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    database = open_quick_records(databases.new(tmp_path))
+    database = open_test_database(databases.new(tmp_path))
     yield Setting(database, EventFeed(database, lambda principals: principals))
     database.close()
 

@@ -18,7 +18,7 @@ from contracts.digests import sha256_digest
 from deploy.demo.ports import free_ports
 from orchestrator.artifacts.uploads import MAX_OF_ONE
 from orchestrator.common.clock import SystemClock
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from tests.support.databases import new_database
 from tests.support.orchestrator_double_rig import DEPLOYMENT
@@ -62,7 +62,7 @@ def answers(server: Server) -> bool:
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     folder = tmp_path_factory.mktemp("hub")
     database_url = new_database(folder)
-    database = open_records(database_url)
+    database = connect_database(database_url)
     token = TokenService(database, SystemClock()).issue("coordinator", "coordinator")
     database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())

@@ -21,7 +21,7 @@ from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import UploadPiece
 from orchestrator.artifacts.service import UPLOAD, ArtifactService
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.service import AuditedRecords, logged_digest
+from orchestrator.audit.service import AuditedDatabase, logged_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import NotFound
@@ -30,7 +30,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.attempts import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
-from tests.support.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_double_rig import ClockDouble
 
 DATA = bytes(range(256)) * 1024
@@ -95,14 +95,14 @@ class Hub:
         self.folder = folder / "artifacts"
         self.database_url = database_url
         self.clock = ClockDouble(unix_s=int(time.time()))
-        self.database = open_quick_records(database_url)
+        self.database = open_test_database(database_url)
         self.store = FolderArtifactStore(self.folder, 1 << 20)
 
     def upload(self, database: Database, is_in_pieces: bool) -> None:
         """What the API does with an upload."""
         grants = Grants(database, self.store, TokenService(database, self.clock))
         service = ArtifactService(
-            AuditedRecords(database, self.clock), self.store, grants, self.clock, 1 << 40
+            AuditedDatabase(database, self.clock), self.store, grants, self.clock, 1 << 40
         )
         with attempting(
             Attempt(
@@ -132,7 +132,7 @@ class Hub:
                     mock.patch(name, steps.around(function)).start()
                 write = steps.around(receiving._write_whole)
                 mock.patch.object(receiving, "_write_whole", write).start()
-                self.upload(MortalRecords(open_quick_records(self.database_url), steps), is_in_pieces)
+                self.upload(MortalRecords(open_test_database(self.database_url), steps), is_in_pieces)
                 os.write(writing, str(steps.count).encode())
             finally:
                 os._exit(0)

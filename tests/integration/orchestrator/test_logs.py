@@ -19,7 +19,7 @@ from deploy.demo.ports import free_ports
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import begin, correlation_id
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.monitoring import observation
 from tests.support.databases import new_database
@@ -153,7 +153,7 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
         "COLLEGIUM_RELAYER_KEY_FILE": str(tmp_path / "relayer"),
         "COLLEGIUM_PORT": str(port),
     }
-    database = open_records(environment["COLLEGIUM_DATABASE_URL"])
+    database = connect_database(environment["COLLEGIUM_DATABASE_URL"])
     token = TokenService(database, ClockDouble()).issue("admin", "planted")
     database.close()
     server = Process(tmp_path, "serve", environment)

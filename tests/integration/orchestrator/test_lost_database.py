@@ -11,7 +11,7 @@ import pytest
 from sqlalchemy.engine import make_url
 
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import LONGEST_WAIT_S
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -36,8 +36,8 @@ def database_url(postgresql_pool: DatabasePool) -> Iterator[str]:
 
 
 @pytest.fixture
-def database(database_url: str) -> Iterator[DatabaseRecords]:
-    database = open_records(database_url)
+def database(database_url: str) -> Iterator[SqlDatabase]:
+    database = connect_database(database_url)
     yield database
     database.close()
 
@@ -54,13 +54,13 @@ def end_connections(server: PostgresqlServer, database_url: str) -> None:
     server.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
 
 
-def lines(database: DatabaseRecords) -> int:
+def lines(database: SqlDatabase) -> int:
     with database.read() as unit:
         return len(unit[StreamRepository].after(0, 100))
 
 
 def test_a_connection_that_ended_between_two_units_is_not_noticed(
-    database: DatabaseRecords, database_url: str, postgresql: PostgresqlServer
+    database: SqlDatabase, database_url: str, postgresql: PostgresqlServer
 ) -> None:
     assert lines(database) == 0
     end_connections(postgresql, database_url)
@@ -71,7 +71,7 @@ def test_a_connection_that_ended_between_two_units_is_not_noticed(
 
 @pytest.mark.parametrize("writes_after", [True, False])
 def test_a_connection_that_ends_within_a_unit_undoes_it(
-    database: DatabaseRecords, database_url: str, postgresql: PostgresqlServer, writes_after: bool
+    database: SqlDatabase, database_url: str, postgresql: PostgresqlServer, writes_after: bool
 ) -> None:
     def interrupted() -> None:
         with database.write() as unit:
@@ -92,7 +92,7 @@ def test_nobody_waits_for_the_write_lock_without_an_end(
     database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("orchestrator.database.engine._LONGEST_WAIT_MS", 50)
-    holder, hasty = open_records(database_url), open_records(database_url)
+    holder, hasty = connect_database(database_url), connect_database(database_url)
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0
         with pytest.raises(RecordsUnavailable), hasty.write() as unit:
@@ -105,13 +105,13 @@ def test_nobody_waits_for_the_write_lock_without_an_end(
 
 
 def test_who_waits_to_write_takes_no_connection_from_who_reads(
-    database: DatabaseRecords, database_url: str
+    database: SqlDatabase, database_url: str
 ) -> None:
     def write() -> None:
         with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
 
-    holder = open_records(database_url)
+    holder = connect_database(database_url)
     writers = [threading.Thread(target=write) for _ in range(2 * MAX_CONNECTIONS)]
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0
@@ -126,9 +126,7 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
     holder.close()
 
 
-def test_who_finds_no_connection_is_told_so(
-    database: DatabaseRecords, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_who_finds_no_connection_is_told_so(database: SqlDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database._reading.pool, "_timeout", 0.01)
     with ExitStack() as readers:
         for _ in range(MAX_CONNECTIONS):
@@ -139,14 +137,14 @@ def test_who_finds_no_connection_is_told_so(
 
 
 def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
-    database = open_records(f"postgresql://nobody@/nothing?host={tmp_path}")
+    database = connect_database(f"postgresql://nobody@/nothing?host={tmp_path}")
     with pytest.raises(RecordsUnavailable), database.read() as unit:
         unit[StreamRepository].last_id()
     database.close()
 
 
 def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> None:
-    database = open_records(databases.new(tmp_path))
+    database = connect_database(databases.new(tmp_path))
     with database.read() as before:
         assert before[StreamRepository].last_id() == 0
         with database.write() as unit:
@@ -181,7 +179,7 @@ def test_worker_and_api_outlive_a_killed_server(
 
 
 def test_readers_and_writers_do_not_wait_for_each_other(tmp_path: Path, databases: Databases) -> None:
-    database = open_records(databases.new(tmp_path))
+    database = connect_database(databases.new(tmp_path))
     seen = threading.Event()
 
     def look() -> None:

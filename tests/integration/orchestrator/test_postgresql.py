@@ -18,7 +18,7 @@ from contracts.audit.integrity import check_log
 from deploy.demo.ports import free_ports
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database import DatabaseRecords, open_records
+from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import open_engine
 from orchestrator.database.postgresql_deadline import DeadlineConnection
 from orchestrator.migrations.migrate import migrate
@@ -64,7 +64,7 @@ def test_a_server_process_that_stopped_is_left_at_the_deadline(engine: Engine) -
 
 
 def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
-    database = DatabaseRecords(engine)
+    database = SqlDatabase(engine)
     stopped = server_process(engine)
 
     def stopped_halfway() -> None:
@@ -109,13 +109,13 @@ def test_several_processes_write_through_a_pooler(pooled_url: str) -> None:
     entry = attempt_here("test").entry("done", 0)
 
     def write(_: int) -> None:
-        with closing(open_records(pooled_url)) as database:
+        with closing(connect_database(pooled_url)) as database:
             for _ in range(20):
                 with database.write() as unit:
                     unit[AuditRepository].append(entry)
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(write, range(4)))
-    with closing(open_records(pooled_url)) as database, database.read() as unit:
+    with closing(connect_database(pooled_url)) as database, database.read() as unit:
         rows = list(unit[AuditRepository].rows(0, 1_000))
     assert (len(rows), list(check_log(rows, ()))) == (80, [])

@@ -13,7 +13,7 @@ from starlette.types import Message, Receive, Scope, Send
 
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.database import UnitOfWork, open_records
+from orchestrator.database import UnitOfWork, connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web import response_cache
 from orchestrator.web.access.throttle import Throttle
@@ -63,7 +63,7 @@ def test_the_same_question_is_not_read_twice(rig: Rig, monkeypatch: pytest.Monke
 
 def test_what_another_process_writes_is_seen_at_once(rig: Rig) -> None:
     rig.admit_networks()
-    other = open_records(rig.database_url)
+    other = connect_database(rig.database_url)
     for name in ("first", "second"):
         with other.write() as unit:
             unit[NameRepository].set_name(NETWORKS[0].address, name)

@@ -31,7 +31,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Attempt, Person, RoleGrant, RoleMap
 from orchestrator.options import AppOptions
 from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider
-from tests.support.databases import Databases, new_database, open_quick_records
+from tests.support.databases import Databases, new_database, open_test_database
 from tests.support.orchestrator_double_rig import DEPLOYMENT
 
 ORIGIN = "http://hub.test"
@@ -72,7 +72,7 @@ def hub(issuer: str, tmp_path: Path, databases: Databases) -> Iterator[Hub]:
 
 @contextmanager
 def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
-    database = open_quick_records(database_url)
+    database = open_test_database(database_url)
     options = AppOptions(ORIGIN, identity_provider=provider_at(issuer), roles=ROLES)
     artifacts = FolderArtifactStore(folder / "artifacts", 1 << 16)
     app = create_app(database, artifacts, DEPLOYMENT, SystemClock(), options=options)

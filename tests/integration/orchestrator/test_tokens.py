@@ -204,9 +204,9 @@ def test_an_order_that_makes_no_sense_is_refused(rig: Rig, order: dict[str, Any]
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:
     from orchestrator.common.clock import SystemClock
-    from orchestrator.database import open_records
+    from orchestrator.database import connect_database
 
-    database = open_records(new_database(tmp_path))
+    database = connect_database(new_database(tmp_path))
     issued = TokenService(database, SystemClock()).issue_to_signer(NODE, NODE, 60)
     assert issued.secret not in repr(issued)
     database.close()

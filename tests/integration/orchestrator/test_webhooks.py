@@ -174,7 +174,7 @@ def test_what_fails_is_tried_again_under_the_same_id(rig: Rig, receiver: Receive
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         (delivery,) = log_of(rig, made["id"])
         assert (delivery["status"], delivery["attempts"]) == ("pending", attempt)
-        assert delivery["answered"] == (500, 404)[attempt - 1]
+        assert delivery["response_status"] == (500, 404)[attempt - 1]
         assert delivery["next_unix_s"] == rig.clock.unix_s + pause_s(attempt)
         deliveries_of(rig).run_once()
         rig.clock.unix_s += pause_s(attempt)
@@ -198,7 +198,7 @@ def test_what_keeps_failing_dies_and_can_be_replayed(rig: Rig, receiver: Receive
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         rig.clock.unix_s += pause_s(attempt)
     (delivery,) = log_of(rig, made["id"])
-    assert (delivery["status"], delivery["error"]) == ("dead", "the receiver answered with 503")
+    assert (delivery["status"], delivery["error"]) == ("dead", "the receiver response_status with 503")
     deliveries_of(rig).run_once()
     assert len(receiver.got) == MAX_ATTEMPTS
     metrics = rig.auditor.get("/metrics").text
@@ -212,7 +212,7 @@ def test_a_redirect_is_not_followed(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [302]
     made = subscribe(rig, receiver.url)
     happen(rig, "round.final")
-    work_until(rig, lambda: log_of(rig, made["id"]) and log_of(rig, made["id"])[0]["answered"] == 302)
+    work_until(rig, lambda: log_of(rig, made["id"]) and log_of(rig, made["id"])[0]["response_status"] == 302)
     assert log_of(rig, made["id"])[0]["status"] == "pending"
     assert len(receiver.got) == 1
 
@@ -365,7 +365,7 @@ def test_a_worker_whose_lease_ends_while_a_receiver_hangs_overwrites_nothing(
     before = log_of(rig, made["id"])
     receiver.hang.set()
     webhooks_of(first).close()
-    assert log_of(rig, made["id"]) == before, "what the receiver answered to the first is not written"
+    assert log_of(rig, made["id"]) == before, "what the receiver response_status to the first is not written"
     rig.clock.unix_s += CLAIM_S
     second.run_once()
     webhooks_of(second).close()

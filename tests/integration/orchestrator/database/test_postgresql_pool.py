@@ -3,7 +3,7 @@
 import pytest
 from sqlalchemy import create_engine, text
 
-from orchestrator.database import open_records
+from orchestrator.database import connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from tests.support.databases import all_rows
@@ -13,7 +13,7 @@ from tests.support.postgresql_pool import DatabasePool
 def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: DatabasePool) -> None:
     url = postgresql_pool.server.url(name := postgresql_pool.take())
     fresh = all_rows(url)
-    database = open_records(url)
+    database = connect_database(url)
     for _ in range(2):
         with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
@@ -22,7 +22,7 @@ def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: Data
         assert postgresql_pool.take() == name
         assert all_rows(url) == fresh
     database.close()
-    with (again := open_records(url)).write() as unit:
+    with (again := connect_database(url)).write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
         assert unit[StreamRepository].last_id() == 1
     again.close()

@@ -58,7 +58,7 @@ def summary(epsilon: float | None, spec_digest: str = task_spec().digest) -> dic
         "with_noise": 2 if epsilon else 0,
     }
     privacy = epsilon and {"epsilon": epsilon, "delta": 1e-6}
-    return {"tasks": [{"spec_digest": spec_digest, "departures": [left], "privacy": privacy}], "budget": None}
+    return {"tasks": [{"spec_digest": spec_digest, "totals": [left], "privacy": privacy}], "budget": None}
 
 
 def declare(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:

@@ -12,12 +12,12 @@ from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEven
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
 from orchestrator.common.errors import Conflict
-from orchestrator.database import DatabaseRecords
+from orchestrator.database import SqlDatabase
 from orchestrator.database.engine import open_engine
 from orchestrator.database.lease.service import LeaseLost, WorkerLease
 from orchestrator.events.queries import StreamRepository
 from orchestrator.worker.projection_repair import ProjectionRepair, Replica
-from tests.support.databases import Databases, new_database, open_quick_records
+from tests.support.databases import Databases, new_database, open_test_database
 from tests.support.orchestrator_double_rig import LEASE_S, RULES, Rig
 from tests.support.orchestrator_rig import ADMIN, NETWORKS
 
@@ -28,7 +28,7 @@ class Repairs:
     def __init__(self, rig: Rig, folder: Path) -> None:
         self.rig = rig
         self._folder = folder
-        self._open: list[DatabaseRecords] = []
+        self._open: list[SqlDatabase] = []
 
     def new(self, replica: str = "replica", reader: ChainReader | None = None) -> ProjectionRepair:
         """A repair whose replica goes on from what is in it."""
@@ -36,7 +36,7 @@ class Repairs:
         if not folder.exists():
             folder.mkdir()
             new_database(folder)
-        database = open_quick_records(f"sqlite:///{folder}/hub.sqlite3")
+        database = open_test_database(f"sqlite:///{folder}/hub.sqlite3")
         self._open.append(database)
         rig = self.rig
         return ProjectionRepair(

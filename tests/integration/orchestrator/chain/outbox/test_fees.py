@@ -10,7 +10,7 @@ from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees
 from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import FeeEstimate, Fees
-from tests.support.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import LaneDouble
 from tests.support.outbox_rig import (
     CONFIRMATIONS,
@@ -27,7 +27,7 @@ from tests.support.outbox_rig import (
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    database = open_quick_records(databases.new(tmp_path))
+    database = open_test_database(databases.new(tmp_path))
     yield Setting(database)
     database.close()
 
@@ -138,7 +138,7 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
         burns_at += 1
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        database = open_quick_records(databases.new(folder))
+        database = open_test_database(databases.new(folder))
         setting = Setting(database)
         queue_two(setting)
         setting.processor().run_once()

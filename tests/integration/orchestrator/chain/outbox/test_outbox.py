@@ -22,7 +22,7 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.common.errors import Conflict
 from orchestrator.events.queries import StreamRepository
-from tests.support.databases import Databases, open_quick_records
+from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import GAS, LaneDouble
 from tests.support.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_action, task_terms
 from tests.support.outbox_rig import CONFIRMATIONS, Fuse, Killed, Setting, create_task, effects, queue_two
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.both_databases
 
 @pytest.fixture
 def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
-    database = open_quick_records(databases.new(tmp_path))
+    database = open_test_database(databases.new(tmp_path))
     yield Setting(database)
     database.close()
 
@@ -50,7 +50,7 @@ def pause(task: int) -> ExecuteAction:
 
 def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:
     folder.mkdir()
-    database = open_quick_records(databases.new(folder))
+    database = open_test_database(databases.new(folder))
     fuse = Fuse()
     setting = Setting(database)
     queue_two(setting)
@@ -65,7 +65,7 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
     for burns_at in range(1, steps + 1):
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        database = open_quick_records(databases.new(folder))
+        database = open_test_database(databases.new(folder))
         setting = Setting(database)
         queue_two(setting)
         with pytest.raises(Killed):
@@ -88,7 +88,7 @@ def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
         burns_at += 1
         folder = tmp_path / str(burns_at)
         folder.mkdir()
-        database = open_quick_records(databases.new(folder))
+        database = open_test_database(databases.new(folder))
         setting = Setting(database)
         queue_two(setting)
         setting.settle(setting.processor())
