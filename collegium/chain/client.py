@@ -16,7 +16,7 @@ from collegium.chain.errors import (
     RpcUnavailableError,
 )
 from collegium.chain.values import parse_bytes, parse_object, parse_quantity
-from collegium.http.retry import FIRST_PAUSE_S, LONGEST_PAUSE_S
+from collegium.system.retry import FIRST_PAUSE_S, LONGEST_PAUSE_S
 
 TIMEOUT_S = 10.0
 _FAILURE_COOLDOWN_S = 30.0

@@ -14,9 +14,9 @@ from typing import Annotated, Any
 
 import typer
 
-from collegium.chain.accounts import compute_contract_address
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
+from collegium.chain.safe_web3 import compute_contract_address
 from collegium.chain.values import parse_array, parse_bytes, parse_object, parse_quantity
 from contracts.errors import ProtocolError
 from contracts.protocol import abi

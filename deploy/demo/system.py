@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from collegium.chain.accounts import Account
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
+from collegium.chain.safe_web3 import Account
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from deploy.demo.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts

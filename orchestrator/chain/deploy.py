@@ -9,16 +9,16 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
-from collegium.chain.accounts import compute_contract_address
 from collegium.chain.client import Rpc
 from collegium.chain.evm_probe import require_evm_version
+from collegium.chain.safe_web3 import compute_contract_address
+from collegium.chain.sender import TransactionSender
 from collegium.chain.values import parse_bytes
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type, encoded
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.settlement import ascending
 from contracts.protocol.views import InvalidView, SeedStatus, SeedView, calldata, decoded
-from orchestrator.chain.account import TransactionSender
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import ContractRevertError
 

@@ -6,10 +6,10 @@ from typing import Any
 from collegium.chain.client import Rpc
 from collegium.chain.logs import parse_log
 from collegium.chain.reverts import lookup_error_name
+from collegium.chain.sender import TransactionSender
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import EventDecoder, RelaySkipped
-from orchestrator.chain.account import TransactionSender
 from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
 from orchestrator.chain.ports import (
     Call,

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from collegium.chain.accounts import Account
 from collegium.chain.errors import ChainError
+from collegium.chain.safe_web3 import Account
 from collegium.cli.main import app
 from collegium.verify.anchors import read_anchors
 from contracts.api.ledger import IntentStatus

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from collegium.chain.sender import choose_gas_limit
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Commit
-from orchestrator.chain.account import choose_gas_limit
 from orchestrator.chain.factory import open_lane
 from orchestrator.chain.ports import (
     Advance,

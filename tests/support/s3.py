@@ -14,7 +14,7 @@ from typing import Any
 import botocore.session
 import httpx
 
-from collegium.http.retry import call_with_retry
+from collegium.system.retry import call_with_retry
 from deploy.demo.ports import free_ports
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.space import Space

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Self
 
 from collegium.chain.errors import ContractRevertError
-from collegium.http.retry import call_with_retry
 from collegium.system.clock import SystemClock
+from collegium.system.retry import call_with_retry
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment

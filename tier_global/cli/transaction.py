@@ -1,9 +1,9 @@
 """A transaction straight to the chain, past the hub, that any account pays for."""
 
-from collegium.chain.accounts import Account
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
-from collegium.http.retry import call_with_retry
+from collegium.chain.safe_web3 import Account
+from collegium.system.retry import call_with_retry
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 

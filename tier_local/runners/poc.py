@@ -20,8 +20,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from collegium.http.retry import call_with_retry
 from collegium.system.processes import ProcessTree
+from collegium.system.retry import call_with_retry
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import Outcome, SiteFile
 from tier_local.job.request import LOG_FILE, JobRequest

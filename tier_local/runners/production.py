@@ -16,7 +16,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from collegium.http.retry import call_with_retry
+from collegium.system.retry import call_with_retry
 from contracts.digests import sha256_digest
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 
 from collegium.chain.client import Rpc
+from collegium.chain.sender import TransactionSender
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
 from contracts.protocol.views import Views, calldata
 from orchestrator.chain import ports as chain
-from orchestrator.chain.account import TransactionSender
 from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
 from orchestrator.chain.projection.state import CouncilState
 from orchestrator.governance.council.rules import with_quorum

@@ -9,7 +9,7 @@ import httpx
 import pytest
 from fastapi.testclient import TestClient
 
-from collegium.chain.accounts import Account
+from collegium.chain.safe_web3 import Account
 from collegium.client.errors import HubRejectedError
 from contracts.protocol.messages import Rotation
 from contracts.protocol.sign_in import SignIn

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Engine, text
 
-from collegium.http.retry import call_with_retry
+from collegium.system.retry import call_with_retry
 from contracts.audit.integrity import check_log
 from deploy.demo.ports import free_ports
 from orchestrator.audit.queries import AuditRepository

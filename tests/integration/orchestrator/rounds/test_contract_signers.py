@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from collegium.chain.accounts import Account
+from collegium.chain.safe_web3 import Account
 from contracts.digests import digest_text
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Approval, Enrolment, Rotation

@@ -4,9 +4,9 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-from collegium.chain.accounts import Account, reprice_transaction
 from collegium.chain.client import Rpc
 from collegium.chain.fees import fetch_gas_prices
+from collegium.chain.safe_web3 import Account, reprice_transaction
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import (
     ChainError,
