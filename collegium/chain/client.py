@@ -7,6 +7,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from tenacity import RetryCallState, Retrying, retry_if_exception_type
+
 from collegium.chain.endpoint import MAX_RESPONSE_BYTES, Capability, Endpoint, Request
 from collegium.chain.errors import (
     ChainError,
@@ -16,7 +18,7 @@ from collegium.chain.errors import (
     RpcUnavailableError,
 )
 from collegium.chain.values import parse_bytes, parse_object, parse_quantity
-from collegium.system.retry import FIRST_PAUSE_S, LONGEST_PAUSE_S
+from collegium.system.retry import backoff_delay_s
 
 TIMEOUT_S = 10.0
 _FAILURE_COOLDOWN_S = 30.0
@@ -165,26 +167,32 @@ class Rpc:
 
     def _send_with_failover(self, requests: Sequence[Request], retry_timeout_s: float) -> list[Any]:
         """Results, or refusals of contracts, for the first of the requests."""
-        began_s, pause_s = time.monotonic(), FIRST_PAUSE_S
-        while True:
-            failures: list[ChainError] = []
+        errors: list[ChainError] = []
+
+        def try_each_endpoint() -> list[Any]:
+            errors.clear()
             for endpoint in self.endpoints.by_priority():
                 try:
                     return self._send_to(endpoint, requests)
                 except ChainError as error:
-                    failures.append(error)
-            spent_s = time.monotonic() - began_s
-            quota_s = min(
-                (each.wait_s for each in failures if isinstance(each, RpcRateLimitError)), default=None
-            )
-            if quota_s is not None and spent_s + quota_s <= max(retry_timeout_s, self._timeout_s):
-                time.sleep(quota_s)
-            elif quota_s is None and spent_s + pause_s <= retry_timeout_s:
-                time.sleep(pause_s)
-                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
-            else:
-                # A refusal says more than silence does.
-                raise next((each for each in failures if isinstance(each, RpcRejectedError)), failures[0])
+                    errors.append(error)
+            # A rejection tells the caller more than an unreachable endpoint does.
+            raise next((each for each in errors if isinstance(each, RpcRejectedError)), errors[0])
+
+        def rate_limit_waits_s() -> list[float]:
+            return [each.wait_s for each in errors if isinstance(each, RpcRateLimitError)]
+
+        def wait_s(state: RetryCallState) -> float:
+            return min(rate_limit_waits_s(), default=backoff_delay_s(state.attempt_number))
+
+        def is_out_of_time(state: RetryCallState) -> bool:
+            limit_s = max(retry_timeout_s, self._timeout_s) if rate_limit_waits_s() else retry_timeout_s
+            return (state.seconds_since_start or 0.0) + state.upcoming_sleep > limit_s
+
+        retrying = Retrying(
+            retry=retry_if_exception_type(ChainError), wait=wait_s, stop=is_out_of_time, reraise=True
+        )
+        return retrying(try_each_endpoint)
 
     def _send_to(self, endpoint: Endpoint, requests: Sequence[Request]) -> list[Any]:
         try:

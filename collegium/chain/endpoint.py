@@ -28,6 +28,7 @@ from collegium.chain.errors import (
 from collegium.chain.reverts import parse_revert_reason
 from collegium.http.client import UNCOMPRESSED, Transport, uncompressed_chunks
 from collegium.http.deadline import deadline
+from collegium.system.retry import backoff_delay_s
 from contracts.sanitize import shown
 
 MAX_RESPONSE_BYTES = 128 << 20
@@ -229,8 +230,8 @@ class Endpoint:
 
     def _back_off(self, response: httpx.Response) -> RpcRateLimitError:
         """Leave the provider alone for as long as it says, else for a time that grows."""
-        backoff_s = _INITIAL_BACKOFF_S * 2 ** min(self._rate_limit_count, 10)
         self._rate_limit_count += 1
+        backoff_s = backoff_delay_s(self._rate_limit_count, _INITIAL_BACKOFF_S, _MAX_BACKOFF_S)
         wait_s = backoff_s if backoff_s <= _MAX_GUESSED_BACKOFF_S else math.inf
         retry_after = response.headers.get("Retry-After", "").strip()
         if re.fullmatch(r"[0-9]{1,9}(\.[0-9]{1,9})?", retry_after):

@@ -3,15 +3,17 @@
 import fcntl
 import hashlib
 import os
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from pathlib import Path
 from typing import BinaryIO
 
+from tenacity import RetryCallState, Retrying, retry_if_exception_type
+
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import MAX_ATTEMPTS, Session
 from collegium.system.privileges import require_root_only
+from collegium.system.retry import build_retrying
 from contracts.digests import digest_text
 
 RESUMABLE_FROM_BYTES = 8 << 20
@@ -32,22 +34,17 @@ def upload(session: Session, digest: str, file: Path) -> None:
     if total_bytes < RESUMABLE_FROM_BYTES:
         session.send("PUT", _path(digest), content=file.read_bytes(), max_attempts=MAX_ATTEMPTS)
         return
-    reached, failures = -1, 0
-    while (offset_bytes := _offset(session, digest, total_bytes)) < total_bytes:
+    offset_bytes = 0
+    for attempt in _retry_while_progressing(lambda: offset_bytes, start=-1):
+        offset_bytes = _offset(session, digest, total_bytes)
+        if offset_bytes >= total_bytes:
+            return
         headers = {
             "Content-Range": f"bytes {offset_bytes}-{total_bytes - 1}/{total_bytes}",
             "Content-Length": str(total_bytes - offset_bytes),
         }
-        try:
+        with attempt:
             session.send("PUT", _path(digest), content=_chunks(file, offset_bytes), headers=headers)
-            return
-        except HubUnavailableError:
-            # Again, as long as attempts get further than those before.
-            failures = 0 if offset_bytes > reached else failures + 1
-            reached = max(reached, offset_bytes)
-            if failures >= MAX_ATTEMPTS:
-                raise
-            time.sleep(failures * _BACKOFF_STEP_S)
 
 
 def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:
@@ -109,44 +106,52 @@ def _append_rest(
     session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", max_bytes: int
 ) -> "hashlib._Hash":
     """Append what is missing, hashing it as it comes; the hash of the whole file."""
-    failures, reached = 0, written.tell()
-    while True:
+    for attempt in _retry_while_progressing(written.tell, start=written.tell()):
         headers = {"Range": f"bytes={written.tell()}-"} if written.tell() else {}
-        try:
-            with session.stream("GET", _path(digest), headers=headers) as response:
-                if headers and response.status_code != HTTPStatus.PARTIAL_CONTENT:
-                    written.truncate(written.seek(0))
-                    sha256 = hashlib.sha256()
-                for chunk in response.iter_bytes():
-                    if written.tell() + len(chunk) > max_bytes:
-                        raise HubRejectedError(
-                            f"{digest} has more than {max_bytes} bytes", code="artifact_too_large"
-                        )
-                    written.write(chunk)
-                    sha256.update(chunk)
-            return sha256
-        except HubUnavailableError:
-            # Again, as long as attempts get further than those before.
-            failures = 0 if written.tell() > reached else failures + 1
-            reached = max(reached, written.tell())
-            if failures >= MAX_ATTEMPTS:
-                raise
-            time.sleep(failures * _BACKOFF_STEP_S)
+        with attempt, session.stream("GET", _path(digest), headers=headers) as response:
+            if headers and response.status_code != HTTPStatus.PARTIAL_CONTENT:
+                written.truncate(written.seek(0))
+                sha256 = hashlib.sha256()
+            for chunk in response.iter_bytes():
+                if written.tell() + len(chunk) > max_bytes:
+                    raise HubRejectedError(
+                        f"{digest} has more than {max_bytes} bytes", code="artifact_too_large"
+                    )
+                written.write(chunk)
+                sha256.update(chunk)
+    return sha256
+
+
+def _retry_while_progressing(position: Callable[[], int], start: int) -> Retrying:
+    """Retry a transfer until ``MAX_ATTEMPTS`` attempts in a row have not advanced ``position``."""
+    furthest, stalls = start, 0
+
+    def count_stalls(_: RetryCallState) -> None:
+        nonlocal furthest, stalls
+        stalls = 0 if position() > furthest else stalls + 1
+        furthest = max(furthest, position())
+
+    return Retrying(
+        retry=retry_if_exception_type(HubUnavailableError),
+        after=count_stalls,
+        wait=lambda _: stalls * _BACKOFF_STEP_S,
+        stop=lambda _: stalls >= MAX_ATTEMPTS,
+        reraise=True,
+    )
 
 
 def _offset(session: Session, digest: str, total_bytes: int) -> int:
     """How much of it the hub has."""
     headers = {"Content-Range": f"bytes */{total_bytes}"}
-    deadline_s = time.monotonic() + _STALE_UPLOAD_TIMEOUT_S
-    while True:
-        try:
-            response = session.send("PUT", _path(digest), headers=headers, max_attempts=MAX_ATTEMPTS)
-            return int(response.headers["Upload-Offset"])
-        except HubRejectedError as error:
-            # The hub has not noticed yet that the connection of the piece before is gone.
-            if error.code != "upload_under_way" or time.monotonic() >= deadline_s:
-                raise
-            time.sleep(_STALE_UPLOAD_POLL_S)
+    # The hub may not have noticed yet that the previous connection is gone.
+    retrying = build_retrying(
+        lambda error: isinstance(error, HubRejectedError) and error.code == "upload_under_way",
+        timeout_s=_STALE_UPLOAD_TIMEOUT_S,
+        initial_s=_STALE_UPLOAD_POLL_S,
+        max_s=_STALE_UPLOAD_POLL_S,
+    )
+    response = retrying(session.send, "PUT", _path(digest), headers=headers, max_attempts=MAX_ATTEMPTS)
+    return int(response.headers["Upload-Offset"])
 
 
 def _chunks(file: Path, start: int) -> Iterator[bytes]:

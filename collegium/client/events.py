@@ -8,13 +8,13 @@ import httpx
 
 from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
+from collegium.system.retry import backoff_delay_s
 from contracts.api.events import EventResponse
 
 READ_TIMEOUT_S = 45.0
 """The hub says every 15 s that it is there; a connection that is silent for longer is dead."""
 RECONNECT_TIMEOUT_S = 120.0
-_FIRST_PAUSE_S = 0.2
-_LONGEST_PAUSE_S = 5.0
+_INITIAL_RETRY_DELAY_S = 0.2
 _MAX_LINE_BYTES = 1 << 20
 
 
@@ -40,7 +40,7 @@ class EventStream:
         self._end_s = math.inf if for_s is None else time.monotonic() + for_s
         self._reconnect_timeout_s = reconnect_timeout_s
         self._lost_since_s: float | None = None
-        self._pause_s = _FIRST_PAUSE_S
+        self._failures = 0
 
     def batches(self) -> Iterator[tuple[Event, ...]]:
         """Events as they come; nothing, ``()``, whenever the stream has begun, also when it begins again.
@@ -67,7 +67,7 @@ class EventStream:
             for line in _lines(response):
                 if self._is_over():
                     return
-                self._lost_since_s, self._pause_s = None, _FIRST_PAUSE_S
+                self._lost_since_s, self._failures = None, 0
                 if line:
                     name, _, value = line.partition(":")
                     fields[name] = value.removeprefix(" ")
@@ -100,8 +100,8 @@ class EventStream:
             self._lost_since_s = now_s
         elif now_s - self._lost_since_s >= self._reconnect_timeout_s:
             raise error
-        time.sleep(min(self._pause_s, self._left_s()))
-        self._pause_s = min(2 * self._pause_s, _LONGEST_PAUSE_S)
+        self._failures += 1
+        time.sleep(min(backoff_delay_s(self._failures, _INITIAL_RETRY_DELAY_S), self._left_s()))
 
     def _is_over(self) -> bool:
         return time.monotonic() >= self._end_s

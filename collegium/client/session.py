@@ -1,6 +1,5 @@
 """HTTP with the hub: a token, a timeout, no redirects, and requests that are sent again but done once."""
 
-import time
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -12,12 +11,13 @@ from pydantic_core import from_json
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.http.client import UNCOMPRESSED, open_client, require_uncompressed
+from collegium.system.retry import build_retrying
 from contracts.sanitize import first_fault, shown
 
 TIMEOUT_S = 60.0
 MAX_ATTEMPTS = 3
 _MAX_ERROR_BYTES = 1 << 16
-_FIRST_PAUSE_S = 0.2
+_INITIAL_RETRY_DELAY_S = 0.4
 _KEY_HEADER = "Idempotency-Key"
 _TRANSIENT_STATUSES = (408, 425, 429)
 """What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
@@ -89,17 +89,11 @@ class Session:
 
     def send(self, method: str, path: str, *, max_attempts: int = 1, **arguments: Any) -> httpx.Response:
         """An answer that is no refusal; where the hub does not answer, it is asked again. Raises HubError."""
-        for attempt in range(1, max_attempts + 1):
-            try:
-                return raise_for_status(self._http.request(method, path, **arguments))
-            except httpx.HTTPError as error:
-                if attempt == max_attempts:
-                    raise self._unreachable(error) from error
-            except HubUnavailableError as error:
-                if error.status != httpx.codes.SERVICE_UNAVAILABLE or attempt == max_attempts:
-                    raise
-            time.sleep(_FIRST_PAUSE_S * 2**attempt)
-        raise AssertionError("the last attempt returns or raises")
+        retrying = build_retrying(_is_transient, max_attempts=max_attempts, initial_s=_INITIAL_RETRY_DELAY_S)
+        try:
+            return retrying(lambda: raise_for_status(self._http.request(method, path, **arguments)))
+        except httpx.HTTPError as error:
+            raise self._unreachable(error) from error
 
     @contextmanager
     def stream(
@@ -154,6 +148,12 @@ def raise_for_status(response: httpx.Response) -> httpx.Response:
         else HubRejectedError
     )
     raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)
+
+
+def _is_transient(error: BaseException) -> bool:
+    if isinstance(error, HubUnavailableError):
+        return error.status == httpx.codes.SERVICE_UNAVAILABLE
+    return isinstance(error, httpx.HTTPError)
 
 
 def _drop_none(query: Mapping[str, str | int | None]) -> dict[str, str | int]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from queue import SimpleQueue
 
 from collegium.chain.client import EndpointPool
+from collegium.system.retry import backoff_delay_s
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit import self_check
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -110,7 +111,7 @@ class Worker:
                 logger.exception("trying again after an unexpected error")
             if wake_up is None:
                 stop.wait(
-                    min(self.poll_s * 2 ** min(failures, 10), _MAX_BACKOFF_S) if failures else interval_s
+                    backoff_delay_s(failures, 2 * self.poll_s, _MAX_BACKOFF_S) if failures else interval_s
                 )
             else:
                 wake_up.wait(stop, interval_s)

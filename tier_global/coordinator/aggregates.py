@@ -4,8 +4,8 @@ import logging
 from pathlib import Path
 
 from collegium.client.errors import HubError
-from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
+from collegium.system.retry import Backoff
 from contracts.api.rounds import ProposalResponse, RoundResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.phase import Phase
@@ -41,7 +41,7 @@ class AggregatePublisher:
         Raises nothing: a store that takes nothing now must keep nobody from answering. Returns whether
         nothing is left to try; else a call after a pause tries again.
         """
-        if not self._failures.is_over(None):
+        if not self._failures.is_ready(None):
             return False
         is_tallied = view.phase in (Phase.ATTESTING, Phase.FINAL)
         try:
@@ -56,7 +56,7 @@ class AggregatePublisher:
                 log.info("the aggregate %s is stored", self._unstored.pop(0))
         except (HubError, OSError) as error:
             log.warning("the aggregate is not stored yet: %s", error)
-            self._failures.count(None, max_s=_MAX_BACKOFF_S)
+            self._failures.record_failure(None, max_s=_MAX_BACKOFF_S)
             return False
         except ProtocolError as violation:
             log.error("the aggregate cannot be made: %s", violation)

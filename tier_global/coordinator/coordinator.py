@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
+from collegium.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
@@ -228,7 +228,7 @@ class Coordinator:
                     [
                         node
                         for node in eligible
-                        if self._failures.is_over((node, Stage.COMMIT))
+                        if self._failures.is_ready((node, Stage.COMMIT))
                         and not self._relay.is_backing_off(node, Stage.COMMIT)
                     ],
                 )
@@ -269,7 +269,7 @@ class Coordinator:
             self._clock.monotonic_s() - self._last_sent_s.get((node, stage), -REQUEST_INTERVAL_S)
             >= REQUEST_INTERVAL_S
         )
-        return not (waits or settled) and is_long_ago and self._failures.is_over((node, stage))
+        return not (waits or settled) and is_long_ago and self._failures.is_ready((node, stage))
 
     def _has_given_up(self, node: str, stage: Stage) -> bool:
         return (node, stage) in self._given_up or self._relay.has_refused(node, stage)
@@ -329,7 +329,7 @@ class Coordinator:
 
     def _back_off(self, key: tuple[str, Stage]) -> None:
         """Wait before the next question, and never so long that the phase's end comes first."""
-        self._failures.count(key, max_s=max(REQUEST_INTERVAL_S, self._left_s() / 4))
+        self._failures.record_failure(key, max_s=max(REQUEST_INTERVAL_S, self._left_s() / 4))
 
     def _left_s(self) -> float:
         return self._deadline_unix_s - self._clock.now_unix_s()

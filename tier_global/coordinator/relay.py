@@ -8,8 +8,8 @@ import logging
 from dataclasses import dataclass
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
+from collegium.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
 from contracts.errors import InvalidMessage, ProtocolError
 from contracts.protocol.absence import AbsenceReason
@@ -68,7 +68,7 @@ class Relay:
 
     def is_backing_off(self, node: str, stage: Stage) -> bool:
         """Whether an answer that could not be used now came a moment ago."""
-        return not self._backoff.is_over((node, stage))
+        return not self._backoff.is_ready((node, stage))
 
     def has_refused(self, node: str, stage: Stage) -> bool:
         """Whether an answer broke a rule; the same node would only give the same answer again."""
@@ -98,14 +98,14 @@ class Relay:
                 log.info("open: the seal of %s was opened meanwhile", entry.node)
             elif view.phase > STAGE_PHASES[entry.stage]:
                 log.warning("%s: the answer of %s came too late", entry.stage, entry.node)
-            elif view.phase < STAGE_PHASES[entry.stage] or not self._backoff.is_over(key):
+            elif view.phase < STAGE_PHASES[entry.stage] or not self._backoff.is_ready(key):
                 self._waiting.append(entry)
             else:
                 try:
                     self._submit_one(entry, view)
                 except HubUnavailableError as error:
                     log.warning("%s: the answer of %s has to wait: %s", entry.stage, entry.node, error)
-                    self._backoff.count(key, max_s=MAX_BACKOFF_S)
+                    self._backoff.record_failure(key, max_s=MAX_BACKOFF_S)
                     self._waiting.append(entry)
 
     def resubmit_if_stale(self, node: str, stage: Stage) -> None:
@@ -135,7 +135,7 @@ class Relay:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _STALE_STATE_CODES:
                 # The node answers anew. Not at once, for whom it would never help.
-                self._backoff.count((node, stage))
+                self._backoff.record_failure((node, stage))
             else:
                 self._refused.add((node, stage))
             self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.ANSWER_REFUSED)

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.backoff import Backoff
 from collegium.system.clock import Clock
+from collegium.system.retry import Backoff
 from contracts.protocol.messages import Domain
 from contracts.protocol.signatures import personal_digest
 from tier_global.coordinator.mailbox import Delivery, Mailbox
@@ -83,7 +83,7 @@ class Roster:
         waiting = {pending.connection for pending in self._challenges.values()}
         known = waiting | self._nodes_by_connection.keys() | self._impostors
         for connection in sorted(self._registered.keys() - known):
-            if self._failures.is_over(connection):
+            if self._failures.is_ready(connection):
                 self._send_challenge(connection)
 
     def handle_reply(self, delivery: Delivery) -> str | None:
@@ -95,13 +95,13 @@ class Roster:
         if not isinstance(reply, IdentifyReply):
             what = delivery.failure if reply is None else f"it answers with {reply.stage}"
             log.warning("identify: a node did not say who it is: %s", what)
-            self._failures.count(pending.connection)
+            self._failures.record_failure(pending.connection)
             return None
         try:
             is_the_node = self._has_signed(reply, pending)
         except (HubRejectedError, HubUnavailableError) as error:
             log.warning("identify: %s", error)
-            self._failures.count(pending.connection)
+            self._failures.record_failure(pending.connection)
             return None
         if not self._may_be(pending.connection, reply.node):
             log.warning(

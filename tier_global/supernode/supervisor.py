@@ -23,8 +23,8 @@ from types import FrameType
 import httpx
 
 from collegium.http.proxies import PORTS
-from collegium.system.backoff import Backoff
 from collegium.system.clock import SystemClock
+from collegium.system.retry import Backoff
 from tier_global.errors import SetupError
 from tier_global.keys import write_private
 from tier_global.node.config import NodeConfig
@@ -58,7 +58,7 @@ def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str
             signal.signal(number, _raise_stopped)
         while True:
             for name, command in commands.items():
-                if name not in running and pause.is_over(_ANSWERS if name == _DAEMON else name):
+                if name not in running and pause.is_ready(_ANSWERS if name == _DAEMON else name):
                     running[name] = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
             clock.sleep(_POLL_S)
             for name in [name for name, process in running.items() if process.poll() is not None][:1]:
@@ -70,7 +70,7 @@ def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str
                 if name == _ANSWERS and _DAEMON in running:
                     _end([running.pop(_DAEMON)])
                 # These two have one pause.
-                pause.count(_ANSWERS if name == _DAEMON else name)
+                pause.record_failure(_ANSWERS if name == _DAEMON else name)
     except _Stopped:
         return 0
     finally:

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 import typer
 
+from collegium.system.retry import backoff_delay_s
 from collegium.verify.command import ExitCode
 from collegium.verify.watch.watcher import Watcher
 from contracts.sanitize import printable
@@ -24,7 +25,7 @@ def run_watch_loop(
     """Check for ever, unless one of the two flags ends it. Raises OSError: the folder failed."""
     status = watcher.status
     log(f"watching task {status.task} as {status.validator}")
-    intervals = 1
+    failures = 0
     while True:
         watcher.check(int(time.time()))
         if status.wrong is not None and (once or exit_on_wrong):
@@ -36,8 +37,8 @@ def run_watch_loop(
             )
             return ExitCode.OK if status.ok else ExitCode.NO_VERDICT
         # In trouble every check reads all events, and may fetch a bad artifact again.
-        intervals = 1 if status.ok else min(2 * intervals, _MAX_INTERVALS)
-        wait(intervals * interval_s)
+        failures = 0 if status.ok else failures + 1
+        wait(backoff_delay_s(failures + 1, interval_s, _MAX_INTERVALS * interval_s))
 
 
 def log(line: str) -> None:

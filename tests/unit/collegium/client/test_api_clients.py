@@ -191,7 +191,7 @@ def client(*told: httpx.Response | Exception, seen: list[httpx.Request] | None =
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("collegium.client.session.time.sleep", lambda _: None)
+    monkeypatch.setattr("time.sleep", lambda _: None)
 
 
 def test_a_post_is_sent_again_with_the_same_key() -> None:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from collegium.system.backoff import FIRST_PAUSE_S, LONGEST_PAUSE_S, Backoff
+from collegium.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
 from contracts.adapter.manifest import adapter_digest
 from contracts.errors import TensorMissing
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
@@ -164,15 +164,19 @@ def test_a_book_that_cannot_be_written_does_no_harm(tmp_path: Path) -> None:
 def test_pauses_double_and_end() -> None:
     clock = SimClock()
     backoff = Backoff[str](clock)
-    assert backoff.is_over("a")
+    assert backoff.is_ready("a")
     pauses_s = []
     for _ in range(8):
-        backoff.count("a")
-        assert not backoff.is_over("a")
-        assert backoff.is_over("b")
+        backoff.record_failure("a")
+        assert not backoff.is_ready("a")
+        assert backoff.is_ready("b")
         began_unix_s = clock.now_unix_s()
-        while not backoff.is_over("a"):
+        while not backoff.is_ready("a"):
             clock.sleep(1)
         pauses_s.append(clock.now_unix_s() - began_unix_s)
     assert pauses_s == sorted(pauses_s)
-    assert (pauses_s[0], pauses_s[1], pauses_s[-1]) == (FIRST_PAUSE_S, 2 * FIRST_PAUSE_S, LONGEST_PAUSE_S)
+    assert (pauses_s[0], pauses_s[1], pauses_s[-1]) == (
+        INITIAL_BACKOFF_S,
+        2 * INITIAL_BACKOFF_S,
+        MAX_BACKOFF_S,
+    )
