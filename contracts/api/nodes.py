@@ -96,5 +96,5 @@ class PrivacySpentResponse(ResponseModel):
             noise=of_updates if trained else "no_updates" if egress else "not_reported",
             epsilon=max(each.epsilon for each in spent) if is_bounded else None,
             delta=max(each.delta for each in spent) if is_bounded else None,
-            has_exact_metrics=any(each.count("figures", "scores") for each in egress),
+            has_exact_metrics=any(each.count("metrics", "scores") for each in egress),
         )

@@ -5,11 +5,28 @@ from typing import Literal
 from contracts.api.base import ResponseModel
 
 DecisionKind = Literal[
-    "action", "enrolment", "fine", "withdrawal", "approvals", "paused", "asked", "own_fine", "own_certificate"
+    "action",
+    "enrolment",
+    "fine",
+    "withdrawal",
+    "approvals",
+    "paused",
+    "approval_requested",
+    "own_fine",
+    "own_certificate",
 ]
 """The last three wait for a network's operator, the others for the admin."""
 ProblemKind = Literal[
-    "chain", "endpoint", "audit", "notice", "late", "coordinator", "webhook", "silent", "site", "certificate"
+    "chain",
+    "endpoint",
+    "audit",
+    "maintenance",
+    "late",
+    "coordinator",
+    "webhook",
+    "silent",
+    "site",
+    "certificate",
 ]
 
 

@@ -28,7 +28,7 @@ SiteProblem = Literal[
 ]
 """``server_unreachable``: the network's server does not answer its node, so that no site can be reached."""
 SiteState = Literal["ready", "paused", "unavailable"]
-EgressKind = Literal["update", "figures", "scores", "refusal", "failure"]
+EgressKind = Literal["update", "metrics", "scores", "refusal", "failure"]
 
 UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
 """Unix seconds that a calendar can show."""

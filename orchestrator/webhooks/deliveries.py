@@ -169,7 +169,7 @@ class WebhookDeliveries:
             return None, str(error)
         if 200 <= status < 300:
             return status, None
-        return status, f"the receiver response_status with {status}"
+        return status, f"the receiver responded with {status}"
 
 
 def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:

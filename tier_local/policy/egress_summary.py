@@ -23,7 +23,7 @@ from tier_local.policy.schema import PrivacySettings
 
 _KINDS: Mapping[str, DepartureKind] = {
     "adapter": "update",
-    "metrics": "figures",
+    "metrics": "metrics",
     "loss_sums": "scores",
     "refusal": "refusal",
     "failure": "failure",
@@ -78,9 +78,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
                     ),
                 )
             )
-    return TaskEgress(
-        spec_digest=digest, departures=tuple(departures), privacy=_total_privacy_cost(newest_first)
-    )
+    return TaskEgress(spec_digest=digest, totals=tuple(departures), privacy=_total_privacy_cost(newest_first))
 
 
 def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:

@@ -261,8 +261,8 @@ alert-endpoint = Ein Weg zum gemeinsamen Register ist gestört
 alert-endpoint-is = Die Zentrale meldet: { $detail }
 alert-audit = Das Prüfprotokoll ist nicht unversehrt
 alert-audit-is = Bei Eintrag { $n } stimmt etwas nicht.
-alert-notice = Die Zentrale braucht Pflege
-alert-notice-is = Sie meldet: { $detail }
+alert-maintenance = Die Zentrale braucht Pflege
+alert-maintenance-is = Sie meldet: { $detail }
 alert-late = Runde { $round } von { $task } ist überfällig
 alert-late-is = Ihre Zeit endete am { $since }, und die Zentrale hat sie nicht weitergeführt. Prüfen Sie, ob ihr Worker läuft.
 alert-coordinator = Der Koordinator der Runde { $round } von { $task } ist ausgefallen
@@ -674,7 +674,7 @@ egress-update = { $n ->
         [one] 1 Modell-Update
        *[other] { $n } Modell-Updates
     }
-egress-figures = { $n ->
+egress-metrics = { $n ->
         [one] 1 Satz
        *[other] { $n } Sätze
     } Kennzahlen

@@ -262,8 +262,8 @@ alert-endpoint = A way to the shared record is disturbed
 alert-endpoint-is = The hub says: { $detail }
 alert-audit = The audit log is not whole
 alert-audit-is = Something is wrong at entry { $n }.
-alert-notice = The hub needs care
-alert-notice-is = It says: { $detail }
+alert-maintenance = The hub needs care
+alert-maintenance-is = It says: { $detail }
 alert-late = Round { $round } of { $task } is overdue
 alert-late-is = Its time ended on { $since }, and the hub has not moved it on. Check that its worker runs.
 alert-coordinator = The coordinator of round { $round } of { $task } has stopped
@@ -675,7 +675,7 @@ egress-update = { $n ->
         [one] 1 model update
        *[other] { $n } model updates
     }
-egress-figures = { $n ->
+egress-metrics = { $n ->
         [one] 1 set
        *[other] { $n } sets
     } of figures

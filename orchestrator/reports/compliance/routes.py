@@ -19,7 +19,7 @@ from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1", tags=["papers"], route_class=AuthenticatedRoute)
+router = APIRouter(prefix="/v1", tags=["compliance"], route_class=AuthenticatedRoute)
 
 
 def _file(media_type: str) -> dict[int | str, dict[str, Any]]:

@@ -37,7 +37,7 @@ _REQUIRED_PERMISSIONS = {
     "webhook": "list_webhooks",
     "audit": "get_audit_state",
 }
-_OPERATOR_KINDS = ("asked", "own_fine", "own_certificate")
+_OPERATOR_KINDS = ("approval_requested", "own_fine", "own_certificate")
 
 
 def build_overview(consortium: Consortium, reader: Principal) -> OverviewResponse:
@@ -121,7 +121,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
             and not has_answered
             and any(each.node == reader.node for each in consortium.requested_networks(task))
         ):
-            yield Alert(kind="asked", task=task.task, since_unix_s=task.created_unix_s)
+            yield Alert(kind="approval_requested", task=task.task, since_unix_s=task.created_unix_s)
 
 
 def waiting_actions(consortium: Consortium) -> Iterator[Alert]:
@@ -182,7 +182,9 @@ def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
         # A task that waits for approvals is among the decisions; the hub is not ill of it.
-        _row("notice", subject=Notice.subject, detail=Notice.sentence).where(Notice.subject != "approvals"),
+        _row("maintenance", subject=Notice.subject, detail=Notice.sentence).where(
+            Notice.subject != "approvals"
+        ),
     )
     for row in consortium.unit.execute(query).mappings():
         if row["kind"] != "coordinator" or consortium.open_rounds[row["task"]].round == row["round"]:

@@ -44,7 +44,7 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
     summary = hospital.enforcer().export_summary()
     assert summary is not None
     ((task,), budget) = summary.tasks, summary.budget
-    assert [tuple(each.model_dump().values()) for each in task.departures] == [
+    assert [tuple(each.model_dump().values()) for each in task.totals] == [
         ("update", 2, 2 * MANIFEST.file_bytes, NOON_UNIX_S + 60, 2)
     ]
     assert task.privacy is not None
