@@ -15,6 +15,10 @@ class UnsafeKeyFileError(SetupError):
     """A key file can be read by others than its owner, or does not hold a key."""
 
 
+class UnsupportedFlowerVersionError(SetupError):
+    """The installed Flower version is not the one that the patches were written for."""
+
+
 class BundleRefusedError(TierGlobalError):
     """A run came with an app bundle that is not allowed here; ``digest`` is its SHA-256."""
 

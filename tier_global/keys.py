@@ -31,7 +31,7 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
     """The key in ``path``, which signs for a contract ``wallet`` if one is named.
 
     Raises:
-        UnsafeKeyFile: missing, readable by others, not the caller's own, or not a key.
+        UnsafeKeyFileError: missing, readable by others, not the caller's own, or not a key.
     """
     try:
         return SigningKey(key_file.read_key(path), wallet)
@@ -45,7 +45,7 @@ def require_private(path: Path) -> None:
     """Refuse a file with a secret that is missing, not the caller's own, or readable by others.
 
     Raises:
-        UnsafeKeyFile: it is so.
+        UnsafeKeyFileError: it is so.
     """
     try:
         key_file.require_private(path, path.stat())
@@ -59,7 +59,7 @@ def create_key(path: Path) -> SigningKey:
     """Make a new key in a new file with mode 0600.
 
     Raises:
-        UnsafeKeyFile: the file exists already.
+        UnsafeKeyFileError: the file exists already.
     """
     key = SigningKey(new_private_key())
     beside = partial_path(path)

@@ -1,4 +1,4 @@
-"""Whom the SuperLink knows, by a request of our own (``tier_global.superlink.daemon.NodeListEndpoint``)."""
+"""Whom the SuperLink knows, by a request of our own (``tier_global.flower_patches.middleware.NodeListEndpoint``)."""
 
 import ssl
 import tomllib

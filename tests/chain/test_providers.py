@@ -46,7 +46,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
     return {
         "hub": [(each.event, each.block_hash) for each in reader.events(at.block, head)],
         "next block": (reader.is_due(1), reader.seats(1)),
-        "witness": endpoint.accounts(at.block, at.block + 15),
+        "block digests": endpoint.block_digests(at.block, at.block + 15),
         "node": (node.round(1, 1), node.approved_policy_digest(1, next(iter(world.nodes)))),
         "verifier": ChainSource(url, at).read_task(1),
     }

@@ -467,9 +467,9 @@ class CrashingDatabase(NodeDatabase):
         super().__init__(path)
         self._crash = crash
 
-    def keep(self, answer: Any, task: int, round_number: int, context: str) -> Any:
+    def store(self, reply: Any, task: int, round_number: int, context: str) -> Any:
         self._crash.at("before the record")
-        stored = super().keep(answer, task, round_number, context)
+        stored = super().store(reply, task, round_number, context)
         self._crash.at("after the record")
         return stored
 
@@ -516,7 +516,7 @@ class SimNode:
 
     def _vote(self) -> StoredVote:
         with closing(sqlite3.connect(self.folder / "node.sqlite")) as connection:
-            ((body,),) = connection.execute("SELECT body FROM answers WHERE kind = 'vote'")
+            ((body,),) = connection.execute("SELECT body FROM replies WHERE kind = 'vote'")
         return StoredVote.model_validate_json(body)
 
 

@@ -243,5 +243,5 @@ class Member:
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:
-    """The node's signing key. Raises UnsafeKeyFile."""
+    """The node's signing key. Raises UnsafeKeyFileError."""
     return read_key(config.key_file, config.wallet)

@@ -13,10 +13,11 @@ from tier_global.cli.common import NodePart
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
 from tier_global.flower.key import public_flower_key
+from tier_global.flower.version import require_supported_flower
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.factory import open_node_database, read_deployment
-from tier_global.supernode.message_sandbox import make_scratch_folder, require_confinement
+from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
 from tier_global.supernode.supervisor import keep_up, require_free, running_alone, supernode_commands
 
 _SERVER = "the network's server"
@@ -65,7 +66,8 @@ def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None
 
 
 def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> int:
-    require_confinement()
+    require_supported_flower()
+    require_node_sandbox()
     if config.flower_key_file is not None:
         public_flower_key(config.flower_key_file)
     require_free(config)

@@ -20,7 +20,7 @@ def create_flower_key(file: Path) -> None:
 
 
 def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
-    """The public key, as an enrolment names it, or ``as_pem`` as Flower sends it. Raises UnsafeKeyFile."""
+    """The public key, as an enrolment names it, or ``as_pem`` as Flower sends it. Raises UnsafeKeyFileError."""
     require_private(file)
     try:
         key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()

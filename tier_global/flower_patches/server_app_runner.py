@@ -13,6 +13,8 @@ from flwr.common.config import get_fused_config_from_dir
 from flwr.common.constant import SubStatus
 from flwr.common.serde import context_from_proto, fab_from_proto, run_from_proto
 from flwr.proto.runtime_pb2 import PullTaskInputRequest
+from flwr.serverapp import ServerApp
+from flwr.supercore.constant import TaskType
 from flwr.supercore.logger import mirror_output_to_queue, start_log_uploader, stop_log_uploader
 from flwr.supercore.task_identity import TaskIdentity
 from flwr.superlink.grid import HttpGrid
@@ -21,14 +23,15 @@ from flwr.supernode.runtime.run_clientapp import push_task_output
 from tier_global.flower.bundle import APP_FOLDER, require_allowed
 from tier_global.flower_patches.task_executor import FlowerApi
 from tier_global.logs import configure_logging
-from tier_global.superlink.server_app import app
 
+SERVER_APP_TASK_TYPES = (TaskType.SERVER_APP,)
+"""The only tasks that the hub executes."""
 _SUPERLINK_NODE = 0
 
 log = logging.getLogger("collegium.coordinator")
 
 
-def run_server_app(api: FlowerApi, allowed_bundles: Collection[str], token: str) -> None:
+def run_server_app(api: FlowerApi, app: ServerApp, allowed_bundles: Collection[str], token: str) -> None:
     """Conduct the run that the token is for; what is printed meanwhile is what ``flwr log`` shows."""
     # That is how flwr ends a process whose run was stopped.
     signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -27,7 +27,7 @@ from tier_global.rounds.stages import Stage
 Kind = Literal["proposal", "vote", "attestation"]
 
 _SCHEMA = """
-CREATE TABLE IF NOT EXISTS answers (
+CREATE TABLE IF NOT EXISTS replies (
     task INTEGER NOT NULL,
     round INTEGER NOT NULL,
     kind TEXT NOT NULL,
@@ -138,7 +138,7 @@ class NodeDatabase:
     def find(self, model: type[Stored], task: int, round_number: int, context: str) -> Stored | None:
         """The answer of this kind, or None."""
         row = self._connection.execute(
-            "SELECT body FROM answers WHERE task = ? AND round = ? AND kind = ? AND context = ?",
+            "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = ? AND context = ?",
             (task, round_number, _KIND[model], context),
         ).fetchone()
         return None if row is None else model.model_validate_json(row[0])
@@ -147,7 +147,7 @@ class NodeDatabase:
         """Store ``reply`` unless there is one already; returns the one that is stored, durably."""
         with self._transaction():
             self._connection.execute(
-                "INSERT INTO answers (task, round, kind, context, body) VALUES (?, ?, ?, ?, ?)"
+                "INSERT INTO replies (task, round, kind, context, body) VALUES (?, ?, ?, ?, ?)"
                 " ON CONFLICT DO NOTHING",
                 (task, round_number, _KIND[type(reply)], context, reply.model_dump_json()),
             )
@@ -158,7 +158,7 @@ class NodeDatabase:
     def losses_nats(self, task: int, round_number: int) -> dict[str, float]:
         """Every loss that was measured for the votes of a round, by adapter digest."""
         rows = self._connection.execute(
-            "SELECT body FROM answers WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
+            "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
         )
         losses_nats: dict[str, float] = {}
         for (body,) in rows:
@@ -167,7 +167,7 @@ class NodeDatabase:
 
     def list_replies(self) -> list[tuple[int, int, Kind, str]]:
         """(task, round, kind, time) of every answer, in order of time; for people."""
-        rows = self._connection.execute("SELECT task, round, kind, stored_at FROM answers ORDER BY stored_at")
+        rows = self._connection.execute("SELECT task, round, kind, stored_at FROM replies ORDER BY stored_at")
         return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
 
     def record_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:

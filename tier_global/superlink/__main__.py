@@ -21,12 +21,10 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from flwr.supercore.constant import TaskType
-
 from collegium.http.proxies import find_outbound_port
 from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.flower.bundle import installed_bundle
-from tier_global.flower_patches.server_app_runner import run_server_app
+from tier_global.flower_patches.server_app_runner import SERVER_APP_TASK_TYPES, run_server_app
 from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
 from tier_global.keys import write_private
 from tier_global.logs import configure_logging
@@ -104,8 +102,8 @@ def main() -> int:
     # What coordinators keep beside: so that nothing else of the SuperLink's folder is theirs.
     os.environ["FLWR_HOME"] = str(coordinators)
     handler = TaskHandler(
-        task_types=[TaskType.SERVER_APP],
-        run=partial(run_server_app, api, (installed_bundle(),)),
+        task_types=SERVER_APP_TASK_TYPES,
+        run=partial(run_server_app, api, server_app.app, (installed_bundle(),)),
         build_sandbox=partial(build_coordinator_sandbox, settings, coordinators, os.environ),
     )
     with api.executor_client() as client:

@@ -20,18 +20,14 @@ import sys
 from functools import partial
 from pathlib import Path
 
-import httpx
 from flwr.app import Context, Error, Message
-from flwr.common.constant import ErrorCode, SubStatus
-from flwr.supercore.constant import TaskType
-from flwr.supercore.run import RunNotRunningException
-from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
 
 from collegium.system.parent_process import die_with_parent
 from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefusedError
 from tier_global.flower.bundle import require_allowed
+from tier_global.flower_patches.client_app_runner import ALL_TASK_TYPES, INVALID_BUNDLE, run_client_app
 from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
 from tier_global.logs import configure_logging
 from tier_global.node.config import NodeConfig
@@ -52,22 +48,10 @@ def reply_to(message: Message, context: Context, bundle: bytes) -> Message:
             log.warning("refused: %s", refusal)
             with open_node_database(config) as database:
                 database.record_refused_bundle(refusal.digest)
-            return Message(Error(ErrorCode.INVALID_FAB, str(refusal)), reply_to=message)
+            return Message(Error(INVALID_BUNDLE, str(refusal)), reply_to=message)
         return app(message=message, context=context)
     except Exception:
         return build_failure_reply(message)
-
-
-def answer(api: FlowerApi, token: str) -> None:
-    """Answer the message that the token is for."""
-    with api.task_client(token, "flwr-clientapp") as client:
-        try:
-            message, context, _, bundle = pull_task_input(client)
-            push_message(client, reply_to(message, context, bundle.content), context)
-        except (httpx.HTTPError, RunNotRunningException) as error:
-            log.warning("Flower does not wait for this answer any more; the hub may ask again: %s", error)
-            return
-        push_task_output(client=client, context=context, sub_status=SubStatus.COMPLETED, details="")
 
 
 def _build_sandbox() -> Sandbox:
@@ -88,7 +72,7 @@ def main() -> int:
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
     with api.executor_client() as client:
         # Whatever the hub calls a run, its messages come here.
-        run_tasks(client, TaskHandler(list(TaskType), partial(answer, api), _build_sandbox))
+        run_tasks(client, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
     return 1
 
 

@@ -56,7 +56,7 @@ def make_scratch_folder(config: NodeConfig) -> Path:
     return folder
 
 
-def require_confinement() -> None:
+def require_node_sandbox() -> None:
     """Raise SetupError where processes cannot be confined, and the operator has not allowed that."""
     try:
         require_sandbox_support()

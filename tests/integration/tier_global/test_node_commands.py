@@ -494,7 +494,7 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
 
     assert before["on_chain"] == "not admitted, or dismissed"
     assert after["on_chain"] == "admitted to group 9"
-    assert after["answers"] == []
+    assert after["replies"] == []
     (failure,) = after["failures"]
     assert (failure["round"], failure["stage"], failure["code"]) == (2, "train", "policy_refused")
     said = run.invoke(app, ["status", "--config", config]).stdout

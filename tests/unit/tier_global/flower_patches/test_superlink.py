@@ -19,9 +19,11 @@ from flwr.supercore.object_store import ObjectStore, object_store_factory
 from flwr.superlink import extensions
 
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
+from tier_global.flower_patches import superlink
+from tier_global.flower_patches.log_filter import MAX_LOGS_PER_MINUTE, LogRateLimitFilter
+from tier_global.flower_patches.middleware import validate_announcement
 from tier_global.flower_patches.object_store import HardenedObjectStore
-from tier_global.superlink import daemon as superlink_daemon
-from tier_global.superlink.daemon import MAX_LOGS_PER_MINUTE, LogRateLimitFilter, main, validate_announcement
+from tier_global.superlink.daemon import main
 
 NODE, RUN = 5, 7
 ROOT, LEFT, RIGHT, LEAF = (digit * 64 for digit in "abcd")
@@ -203,7 +205,7 @@ def test_its_store_believes_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(logging.getLogger(name), "filters", [])
     made: list[ObjectStore] = []
     monkeypatch.setattr(
-        superlink_daemon,
+        superlink,
         "flower_superlink",
         lambda: made.append(object_store_factory.ObjectStoreFactory().store()),
     )

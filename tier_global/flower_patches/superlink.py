@@ -1,0 +1,60 @@
+"""Installs the SuperLink patches and starts Flower's SuperLink.
+
+Replaces:
+
+* ``object_store_factory.InMemoryObjectStore`` with ``HardenedObjectStore``.
+* ``linkstate_factory.InMemoryLinkState`` with ``SuperLinkState``.
+* ``extensions.get_middleware`` with a function that returns our middleware.
+* ``node_auth.SYSTEM_TIME_TOLERANCE`` and ``TIMESTAMP_TOLERANCE``.
+
+Why: Flower has no setting for any of these. Its timestamp check lets a node's clock be only five seconds ahead; the patch allows ``MAX_CLOCK_SKEW_S`` in both directions. The other modules of this package give the reasons for their classes.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``, ``tests/compatibility/test_clocks.py``.
+"""
+
+import logging
+
+from flwr.server.superlink.linkstate import linkstate_factory
+from flwr.supercore.object_store import object_store_factory
+from flwr.supercore.utils import get_flwr_home
+from flwr.superlink import extensions
+from flwr.superlink.cli import flower_superlink
+from flwr.superlink.routers.fleet import node_auth
+from starlette.middleware import Middleware
+
+from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
+from tier_global.flower_patches.link_state import HardenedLinkState
+from tier_global.flower_patches.log_filter import LogRateLimitFilter
+from tier_global.flower_patches.middleware import (
+    NodeListEndpoint,
+    RegisteredNodesMiddleware,
+    RepliesOnlyMiddleware,
+)
+from tier_global.flower_patches.node_registry import PersistentNodeState
+from tier_global.flower_patches.object_store import HardenedObjectStore
+
+
+class SuperLinkState(HardenedLinkState, PersistentNodeState):
+    """The SuperLink's state: messages in memory, node registrations on disk."""
+
+
+def run_patched_superlink(*, authenticates_nodes: bool) -> None:
+    """Apply the patches and run ``flower-superlink`` with the options in ``sys.argv`` until it stops.
+
+    Args:
+        authenticates_nodes: Whether the options include ``--enable-supernode-auth``.
+    """
+    object_store_factory.InMemoryObjectStore = HardenedObjectStore  # type: ignore[attr-defined]
+    linkstate_factory.InMemoryLinkState = SuperLinkState  # type: ignore[attr-defined]
+    vars(node_auth).update(SYSTEM_TIME_TOLERANCE=MAX_CLOCK_SKEW_S, TIMESTAMP_TOLERANCE=0)
+    SuperLinkState.folder = get_flwr_home() / "nodes"
+    logging.getLogger("flwr").addFilter(LogRateLimitFilter())
+    # The access log would let unauthenticated clients fill the disk. It is filtered rather than disabled
+    # because uvicorn's configuration enables the logger again.
+    logging.getLogger("uvicorn.access").addFilter(lambda _: False)
+    extensions.get_middleware = lambda: (
+        Middleware(NodeListEndpoint, authenticates_nodes=authenticates_nodes),
+        Middleware(RegisteredNodesMiddleware),
+        Middleware(RepliesOnlyMiddleware),
+    )
+    flower_superlink()
