@@ -15,7 +15,7 @@ Digest = Annotated[str, StringConstraints(pattern=r"^0x[0-9a-f]{64}$")]
 ZERO_DIGEST = "0x" + "00" * 32
 
 
-def digest_text(digest: bytes) -> str:
+def format_digest(digest: bytes) -> str:
     """32 bytes as digest text."""
     return "0x" + digest.hex()
 
@@ -25,18 +25,18 @@ def sha256_digest(data: bytes | memoryview) -> str:
     return "0x" + hashlib.sha256(data).hexdigest()
 
 
-def digest_of_pieces(pieces: Iterable[bytes]) -> str:
+def digest_chunks(chunks: Iterable[bytes]) -> str:
     """The same of bytes that come in pieces."""
     sha256 = hashlib.sha256()
-    for piece in pieces:
-        sha256.update(piece)
-    return digest_text(sha256.digest())
+    for chunk in chunks:
+        sha256.update(chunk)
+    return format_digest(sha256.digest())
 
 
 def file_digest(path: Path) -> str:
     """The same of a file of any size. Raises OSError."""
     with path.open("rb") as file:
-        return digest_text(hashlib.file_digest(file, "sha256").digest())
+        return format_digest(hashlib.file_digest(file, "sha256").digest())
 
 
 def is_digest(text: str) -> bool:

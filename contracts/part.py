@@ -3,7 +3,7 @@
 from pydantic import BaseModel, ConfigDict
 
 
-class Part(BaseModel):
+class SpecModel(BaseModel):
     """A part of a spec as somebody wrote it: no unknown fields, and no values that would be read as others.
 
     A field that was not written has its default and is in no digest. So a default never changes: specs

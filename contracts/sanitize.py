@@ -4,41 +4,41 @@ import re
 
 from pydantic import ValidationError
 
-MAX_SHOWN_CHARACTERS = 300
+MAX_EXCERPT_CHARACTERS = 300
 MAX_LOGGED_CHARACTERS = 6_000
 """Of one entry in a log, whatever it is about."""
 
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
-def printable(text: str) -> str:
+def sanitize_line(text: str) -> str:
     """``text`` without characters that a terminal obeys, line ends among them: each becomes a dot."""
     return "".join(character if character.isprintable() else "·" for character in text)
 
 
-def readable(text: str) -> str:
+def sanitize_text(text: str) -> str:
     """Lines of any language without the control characters that a terminal obeys: each becomes a dot."""
     return _CONTROLS.sub("·", text)
 
 
-def shown(text: str) -> str:
-    """The beginning of ``text``, ``printable``."""
-    return printable(text[:MAX_SHOWN_CHARACTERS])
+def sanitize_excerpt(text: str) -> str:
+    """The beginning of ``text``, ``sanitize_line``."""
+    return sanitize_line(text[:MAX_EXCERPT_CHARACTERS])
 
 
-def shortened(text: str, most: int = MAX_LOGGED_CHARACTERS) -> str:
+def truncate_middle(text: str, max_length: int = MAX_LOGGED_CHARACTERS) -> str:
     """``text`` as one entry of a log may hold it: without its middle where it is long."""
-    if len(text) <= most:
+    if len(text) <= max_length:
         return text
-    half = most // 2
+    half = max_length // 2
     return f"{text[:half]} … {len(text) - 2 * half} more characters … {text[-half:]}"
 
 
-def first_fault(error: ValidationError, whole: str = "the whole") -> str:
-    """The first field that breaks its type, and why; ``whole`` stands where it is no single field.
+def describe_validation_error(error: ValidationError, root_name: str = "the whole") -> str:
+    """The first field that breaks its type, and why; ``root_name`` stands where it is no single field.
 
     Both may quote what was sent, a name of a megabyte for example.
     """
     first = error.errors(include_input=False, include_context=False)[0]
     where = ".".join(str(part) for part in first["loc"])
-    return shown(f"{where or whole}: {first['msg']}")
+    return sanitize_excerpt(f"{where or root_name}: {first['msg']}")

@@ -234,7 +234,7 @@ class Settings(BaseSettings):
 
         Raises:
             SettingsError: the file cannot be read.
-            InvalidDeployment: it is not a deployment.
+            InvalidDeploymentError: it is not a deployment.
         """
         try:
             return Deployment.parse(self.deployment_file.read_bytes())

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from collegium.chain import key_file
 from collegium.system.files import atomic_write, partial_path
-from contracts.protocol.signatures import address_of, new_private_key
+from contracts.protocol.signatures import derive_address, new_private_key
 from tier_global.errors import UnsafeKeyFileError
 
 
@@ -17,7 +17,7 @@ class SigningKey:
 
     def __init__(self, private_key: str, wallet: str | None = None) -> None:
         self._private_key = private_key
-        self.address: str = wallet or address_of(private_key)
+        self.address: str = wallet or derive_address(private_key)
 
     def __repr__(self) -> str:
         return f"SigningKey({self.address})"

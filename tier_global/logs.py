@@ -4,7 +4,7 @@ import logging
 import sys
 from types import TracebackType
 
-from contracts.sanitize import printable, shortened
+from contracts.sanitize import sanitize_line, truncate_middle
 
 
 def configure_logging() -> None:
@@ -23,7 +23,7 @@ class SanitizingFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
         """The entry's first line."""
-        record.message = printable(shortened(record.message))
+        record.message = sanitize_line(truncate_middle(record.message))
         return super().formatMessage(record)
 
     def formatException(  # noqa: N802
@@ -31,5 +31,5 @@ class SanitizingFormatter(logging.Formatter):
         ei: tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None],
     ) -> str:
         """The lines of a traceback, with the exception's own words at its end."""
-        lines = shortened(super().formatException(ei)).splitlines()
-        return "\n".join(f"  {printable(line)}" for line in lines)
+        lines = truncate_middle(super().formatException(ei)).splitlines()
+        return "\n".join(f"  {sanitize_line(line)}" for line in lines)

@@ -12,7 +12,7 @@ from collegium.system.settings_file import (
     resolve_paths,
 )
 from contracts.digests import Digest
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from tier_local.errors import InvalidInputError
 from tier_local.files import read_user_text
 
@@ -140,7 +140,9 @@ class Network(BaseModel):
         except InvalidSettingsError as error:
             raise InvalidInputError(str(error)) from error
         except ValidationError as error:
-            raise InvalidInputError(f"network file {path}: {first_fault(error, 'the file')}") from error
+            raise InvalidInputError(
+                f"network file {path}: {describe_validation_error(error, 'the file')}"
+            ) from error
         tracking = _resolve_tracking(here, network.tracking)
         return network.model_copy(update={"sites": sites, "tracking": tracking})
 

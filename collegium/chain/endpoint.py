@@ -29,7 +29,7 @@ from collegium.chain.reverts import parse_revert_reason
 from collegium.http.client import UNCOMPRESSED, Transport, uncompressed_chunks
 from collegium.http.deadline import deadline
 from collegium.system.retry import backoff_delay_s
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 
 MAX_RESPONSE_BYTES = 128 << 20
 """More than the logs of any one block."""
@@ -226,7 +226,7 @@ class Endpoint:
         message = error.get("message") if isinstance(error, dict) else error
         if not isinstance(message, str) or not message:
             return "it gives no reason"
-        return shown(self._address.redact(message[:_MAX_MESSAGE_CHARACTERS]))
+        return sanitize_excerpt(self._address.redact(message[:_MAX_MESSAGE_CHARACTERS]))
 
     def _back_off(self, response: httpx.Response) -> RpcRateLimitError:
         """Leave the provider alone for as long as it says, else for a time that grows."""

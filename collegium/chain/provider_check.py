@@ -15,7 +15,7 @@ from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, fetch_block_logs, iter_lo
 from collegium.chain.values import parse_quantity
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import emitters
+from contracts.protocol.events import emitter_addresses
 from contracts.protocol.views import calldata
 
 _FEW_BLOCKS = 500
@@ -146,7 +146,7 @@ def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
             f"it has no logs of the blocks from {deployment.block} on; name an endpoint that keeps old logs",
         )
     headers = rpc.headers([parse_quantity(logs[0]["blockNumber"], "block of a log")])
-    if for_hub and not fetch_block_logs(rpc, emitters(deployment), headers):
+    if for_hub and not fetch_block_logs(rpc, emitter_addresses(deployment), headers):
         return "failed", "its blocks' bloom filters lack the contracts' logs; name another endpoint"
     if len(part) < min(len(blocks), _FEW_BLOCKS):
         return (

@@ -12,7 +12,7 @@ from typing import Any, get_args
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
-from contracts.protocol.codec import signature_of
+from contracts.protocol.codec import format_signature
 
 _EXECUTING = frozenset(("eth_call", "eth_estimateGas", "eth_sendRawTransaction"))
 _EXECUTION_REVERTED = 3
@@ -49,7 +49,7 @@ def lookup_error_name(selector: str) -> str:
 def _error_names() -> dict[str, str]:
     """Selector → name of every custom error that the contracts know."""
     return {
-        "0x" + keccak(text=signature_of(entry))[:4].hex(): entry["name"]
+        "0x" + keccak(text=format_signature(entry))[:4].hex(): entry["name"]
         for name in get_args(abi.ContractName)
         for entry in abi.load(name).abi
         if entry["type"] == "error"

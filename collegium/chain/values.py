@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from collegium.chain.errors import ChainError
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 
 _QUANTITY = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _DATA = re.compile(r"0x[0-9a-fA-F]*")
@@ -50,10 +50,12 @@ def parsing_response() -> Iterator[None]:
     try:
         yield
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise ChainError(f"the RPC endpoint gave no usable answer: {shown(repr(error))}") from error
+        raise ChainError(
+            f"the RPC endpoint gave no usable answer: {sanitize_excerpt(repr(error))}"
+        ) from error
 
 
 def _unusable(what: str, value: object) -> ChainError:
     kind = "nothing" if value is None else f"a {type(value).__name__}"
-    text = shown(str(value)) if isinstance(value, (str, int, float)) else kind
+    text = sanitize_excerpt(str(value)) if isinstance(value, (str, int, float)) else kind
     return ChainError(f"the RPC endpoint gave no usable {what}: {text}")

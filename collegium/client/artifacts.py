@@ -14,7 +14,7 @@ from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import MAX_ATTEMPTS, Session
 from collegium.system.privileges import require_root_only
 from collegium.system.retry import build_retrying
-from contracts.digests import digest_text
+from contracts.digests import format_digest
 
 RESUMABLE_FROM_BYTES = 8 << 20
 """Larger files are sent in a way that can go on after a broken connection."""
@@ -68,9 +68,9 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
         sha256 = hashlib.file_digest(written, "sha256")
         was_begun = written.tell() > 0
         try:
-            if digest_text(sha256.digest()) != digest or not was_begun:
+            if format_digest(sha256.digest()) != digest or not was_begun:
                 sha256 = _append_rest(session, digest, written, sha256, max_bytes)
-            if digest_text(sha256.digest()) != digest:
+            if format_digest(sha256.digest()) != digest:
                 raise HubRejectedError(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
         except HubRejectedError as refusal:
             are_wrong = refusal.code in _DISCARD_PARTIAL_CODES

@@ -12,7 +12,7 @@ from pydantic_core import from_json
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.http.client import UNCOMPRESSED, open_client, require_uncompressed
 from collegium.system.retry import build_retrying
-from contracts.sanitize import first_fault, shown
+from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 TIMEOUT_S = 60.0
 MAX_ATTEMPTS = 3
@@ -121,7 +121,9 @@ def parse_response(model: type[Model], data: Any) -> Model:
     try:
         return model.model_validate(data)
     except ValidationError as error:
-        raise HubUnavailableError(f"the hub's answer cannot be read: {first_fault(error)}") from error
+        raise HubUnavailableError(
+            f"the hub's answer cannot be read: {describe_validation_error(error)}"
+        ) from error
 
 
 def _json(response: httpx.Response) -> Any:
@@ -129,7 +131,7 @@ def _json(response: httpx.Response) -> Any:
         # Not Python's own parser: what is nested deeply enough ends the process there.
         return from_json(response.content)
     except ValueError as error:
-        raise HubUnavailableError(f"the hub's answer is no JSON: {shown(str(error))}") from error
+        raise HubUnavailableError(f"the hub's answer is no JSON: {sanitize_excerpt(str(error))}") from error
 
 
 def raise_for_status(response: httpx.Response) -> httpx.Response:
@@ -147,7 +149,9 @@ def raise_for_status(response: httpx.Response) -> httpx.Response:
         if response.is_server_error or response.status_code in _TRANSIENT_STATUSES
         else HubRejectedError
     )
-    raise kind(shown(str(detail)), response.status_code, shown(str(code)), correlation_id)
+    raise kind(
+        sanitize_excerpt(str(detail)), response.status_code, sanitize_excerpt(str(code)), correlation_id
+    )
 
 
 def _is_transient(error: BaseException) -> bool:

@@ -17,7 +17,7 @@ import httpx
 from collegium.http.ca_bundle import CaBundleError, describe_certificate_error, load_ssl_context
 from collegium.http.deadline import DeadlineBackend
 from collegium.http.proxies import PORTS, find_proxy
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 
 UNCOMPRESSED = {"Accept-Encoding": "identity"}
 """What a request says, so that an honest server does not compress."""
@@ -166,7 +166,7 @@ def _describe_error(route: _Route, error: Exception) -> str:
         return describe_certificate_error(server, cause)
     if isinstance(cause, ssl.SSLError) and isinstance(error, httpcore.ConnectError):
         return f"there is no TLS connection to {server} ({cause.reason}); check that its port speaks https"
-    reason = shown(getattr(cause, "strerror", None) or str(cause))
+    reason = sanitize_excerpt(getattr(cause, "strerror", None) or str(cause))
     around = "or name the server's host in NO_PROXY"
     if isinstance(error, httpcore.ProxyError):
         remedy = (

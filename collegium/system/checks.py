@@ -9,7 +9,7 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict
 
 from collegium.system.sandbox import SandboxError, describe_sandbox_support, require_sandbox_support
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 
 RENEWAL_WINDOW_DAYS = 30
 """A certificate that ends sooner should be renewed."""
@@ -52,7 +52,7 @@ def all_pass(checks: Iterable[Check]) -> bool:
 def format_checks(checks: Iterable[Check]) -> str:
     """A line for each; some quote what another party said."""
     marks = {"ok": "ok    ", "note": "note  ", "failed": "FAILED"}
-    return "\n".join(printable(f"{marks[check.state]} {check.name}: {check.detail}") for check in checks)
+    return "\n".join(sanitize_line(f"{marks[check.state]} {check.name}: {check.detail}") for check in checks)
 
 
 def check_sandbox() -> Check:

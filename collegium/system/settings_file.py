@@ -18,7 +18,7 @@ from pydantic.fields import FieldInfo
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 CONFIG_VARIABLE = "COLLEGIUM_CONFIG"
 Machine = Literal["node", "hospital"]
@@ -68,7 +68,9 @@ def read_settings(
         settings = model.model_validate(document if table is None else document.get(table, {}))
     except ValidationError as error:
         where = "" if table is None else f"[{table}] "
-        raise InvalidSettingsError(f"{path}, {where}{first_fault(error, 'the settings')}") from error
+        raise InvalidSettingsError(
+            f"{path}, {where}{describe_validation_error(error, 'the settings')}"
+        ) from error
     settings = resolve_paths(path.resolve().parent, settings)
     require_safe_paths(path, {name: value for name, value in settings if name not in delegated})
     return settings

@@ -14,7 +14,7 @@ from collegium.verify.verdict import MISSING, Suspect
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapter, InvalidTaskSpec, NotFinite
+from contracts.errors import InvalidAdapterError, InvalidTaskSpecError, NonFiniteError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, next_parent, read_parent
 
@@ -49,7 +49,7 @@ class ArtifactChecks:
         data = self._read_required("the task spec", spec_digest, MAX_SPEC_BYTES)
         try:
             self.spec = TaskSpec.parse(bytes(data))
-        except InvalidTaskSpec as error:
+        except InvalidTaskSpecError as error:
             raise build_mismatch(
                 "the task spec", expected="a valid spec", found=f"broken: {error}", suspect=Suspect.NODE
             ) from error
@@ -113,7 +113,7 @@ class ArtifactChecks:
             parent = self._read_parent("the parent's artifact", parent_digest, round_number)
         try:
             aggregate = next_parent(self.spec, parent, contributions).digest
-        except NotFinite as error:
+        except NonFiniteError as error:
             raise build_mismatch(
                 "the aggregate",
                 expected="finite",
@@ -142,7 +142,7 @@ class ArtifactChecks:
         data = self._read_required(what, digest, self.spec.manifest.file_bytes, round_number, node)
         try:
             self._tensors[digest] = self.spec.manifest.decode(data)
-        except InvalidAdapter as error:
+        except InvalidAdapterError as error:
             raise build_mismatch(
                 what,
                 expected="an adapter by the task's manifest",
@@ -163,7 +163,7 @@ class ArtifactChecks:
         data = self._read_limited(what, digest, max_bytes, round_number)
         try:
             parent = read_parent(self.spec, digest, data)
-        except InvalidAdapter as error:
+        except InvalidAdapterError as error:
             # Of bytes with another digest nothing else matters.
             self._check_digest(what, digest, data, round_number, None)
             raise build_mismatch(

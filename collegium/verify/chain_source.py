@@ -24,22 +24,22 @@ from contracts.protocol.events import (
     Event,
     EventDecoder,
     Funded,
-    InvalidLog,
+    InvalidLogError,
     NodeAdmitted,
     RoundRequested,
     SignerRotated,
     TaskCreated,
-    emitters,
+    emitter_addresses,
 )
 from contracts.protocol.views import (
-    InvalidView,
+    InvalidViewError,
     NodeView,
     RoundView,
     SeedStatus,
     SeedView,
     TaskView,
     calldata,
-    decoded,
+    decode_result,
 )
 
 _MAX_RESPONSE_BYTES = 64 << 20
@@ -111,10 +111,12 @@ class ChainSource:
         results = self._rpc.batch([("eth_call", (call, hex(self.block))) for call in calls])
         try:
             return {
-                call: decoded(kind, call.contract, call.function, parse_bytes(result, f"answer of {call}"))
+                call: decode_result(
+                    kind, call.contract, call.function, parse_bytes(result, f"answer of {call}")
+                )
                 for (call, kind), result in zip(kinds.items(), results, strict=True)
             }
-        except InvalidView as error:
+        except InvalidViewError as error:
             raise ChainError(str(error)) from error
 
     def read_task(self, task: int) -> TaskFacts:
@@ -253,7 +255,10 @@ class ChainSource:
         decoder = EventDecoder(deployment)
         found: dict[tuple[int, int], LoggedEvent | None] = {}
         for _, logs in iter_log_ranges(
-            self._rpc, emitters(deployment), [decoder.telling_topics], range(deployment.block, self.block + 1)
+            self._rpc,
+            emitter_addresses(deployment),
+            [decoder.state_changing_topics],
+            range(deployment.block, self.block + 1),
         ):
             for log in logs:
                 block = parse_quantity(log["blockNumber"], "block of a log")
@@ -272,7 +277,7 @@ def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
         raise ChainError("the endpoint gave a log that is larger than any of the contracts'")
     try:
         event = decoder.decode(log["address"], topics, data)
-    except InvalidLog as error:
+    except InvalidLogError as error:
         raise ChainError(f"the endpoint gave an unusable log: {error}") from error
     return LoggedEvent(event, block) if event is not None else None
 

@@ -6,7 +6,7 @@ from enum import Enum
 from pydantic import BaseModel
 
 from collegium.verify.verdict import Suspect, WrongFact, fact_name
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 
 _MAX_CHARACTERS = 12_000
 """Enough for the addresses of 256 seats."""
@@ -109,4 +109,4 @@ def _text(value: object) -> str:
     if isinstance(value, Enum):
         return value.name
     text = f"[{', '.join(map(_text, value))}]" if isinstance(value, tuple) else str(value)
-    return printable(text if len(text) <= _MAX_CHARACTERS else text[:_MAX_CHARACTERS] + " …")
+    return sanitize_line(text if len(text) <= _MAX_CHARACTERS else text[:_MAX_CHARACTERS] + " …")

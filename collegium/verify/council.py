@@ -7,14 +7,14 @@ from collegium.verify.signed import SignatureChecks
 from collegium.verify.verdict import Suspect
 from contracts.protocol.events import ActionExecuted, CouncilChanged, HelperNamed
 from contracts.protocol.governance_actions import (
-    LONGEST_VALIDITY_S,
+    MAX_VALIDITY_S,
     GovernanceAction,
     GovernanceCall,
     InvalidGovernanceActionError,
     SetMember,
     decode_call,
 )
-from contracts.protocol.settlement import ascending
+from contracts.protocol.settlement import sort_addresses
 
 
 class CouncilChecks:
@@ -66,7 +66,7 @@ class CouncilChecks:
         name = f"the order {type(call).__name__}"
         compare.assert_equal(f"the digest of {name}", expected=action.digest, found=event.digest)
         compare.require(f"{name} is executed only once", event.digest not in self._executed)
-        compare.require(f"{name} is current", now <= event.expiry_unix_s <= now + LONGEST_VALIDITY_S)
+        compare.require(f"{name} is current", now <= event.expiry_unix_s <= now + MAX_VALIDITY_S)
         self._executed.add(event.digest)
         self._signatures.check_action(name, event, self._council)
         return call if event.target == deployment.addresses.get(call.CONTRACT) else None
@@ -75,7 +75,7 @@ class CouncilChecks:
         """Change the council, as it has ordered."""
         others = set(self._council.members) - {call.member}
         members = others | {call.member} if call.is_member else others
-        self._council = CouncilChanged(ascending(members), call.threshold)
+        self._council = CouncilChanged(sort_addresses(members), call.threshold)
         self._log.expect(self._council)
 
     def name_helper(self, helper: str) -> None:

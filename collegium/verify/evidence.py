@@ -24,11 +24,11 @@ from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import MISSING, AuditLogFacts, Suspect, Verdict
 from contracts.adapter.manifest import Buffer
 from contracts.audit import evidence
-from contracts.audit.hash_chain import rows_are
+from contracts.audit.hash_chain import describe_rows
 from contracts.audit.integrity import AnchoredEpoch, check_log, recorded_gaps
-from contracts.audit.log import AuditRow, InvalidAuditRow, read_rows
+from contracts.audit.log import AuditRow, InvalidAuditRowError, read_rows
 from contracts.protocol.deployment import Deployment
-from contracts.sanitize import first_fault, shown
+from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 MAX_READ_BYTES = 64 << 20
 """Of what is read in one piece: the zip's list of files, and the index."""
@@ -50,7 +50,7 @@ class Bundle:
             self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
         except ValidationError as error:
             raise InvalidInputError(
-                f"the bundle's index or deployment is none: {first_fault(error)}"
+                f"the bundle's index or deployment is none: {describe_validation_error(error)}"
             ) from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
@@ -66,7 +66,7 @@ class Bundle:
             return read_or_map(file, max_bytes)
 
     def audit_rows(self) -> list[AuditRow]:
-        """The log. Raises InvalidAuditRow too."""
+        """The log. Raises InvalidAuditRowError too."""
         with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
             return list(read_rows(file))
 
@@ -114,7 +114,7 @@ def verify_bundle(
         epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
         try:
             return _check_audit_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
-        except InvalidAuditRow as error:
+        except InvalidAuditRowError as error:
             return _tampered(verdict, str(error))
 
 
@@ -133,7 +133,9 @@ def _check_audit_log(
     conditions = [f"a restore lost rows {gap.first} to {gap.last} of the audit log" for gap in gaps]
     if (newest := max((each.last for each in epochs), default=0)) > last:
         # An old bundle and a cut log look the same.
-        conditions.append(f"{rows_are(last + 1, newest)} newer than the bundle, not cut off its audit log")
+        conditions.append(
+            f"{describe_rows(last + 1, newest)} newer than the bundle, not cut off its audit log"
+        )
     intact = {(e.first, e.last) for e in due if all(e.last < g.first or g.last < e.first for g in gaps)}
     anchored = len({number for first, end in intact for number in range(first, end + 1)})
     notes = verdict.notes
@@ -161,7 +163,7 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
     for entry in entries:
         name = entry.orig_filename
         if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
-            raise InvalidInputError(f"the bundle holds {shown(name)!r}, which belongs in none")
+            raise InvalidInputError(f"the bundle holds {sanitize_excerpt(name)!r}, which belongs in none")
         # Another program might show the other of the two.
         if name in names:
             raise InvalidInputError(f"the bundle holds {name} twice")
@@ -181,10 +183,12 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
 def _translate_zip_errors() -> Iterator[None]:
     try:
         yield
-    except InvalidAuditRow:
+    except InvalidAuditRowError:
         raise
     except _DAMAGED as error:
-        raise InvalidInputError(f"the bundle is damaged, or no zip: {shown(str(error))}") from error
+        raise InvalidInputError(
+            f"the bundle is damaged, or no zip: {sanitize_excerpt(str(error))}"
+        ) from error
 
 
 class _SizeLimitedReader(io.BufferedReader):

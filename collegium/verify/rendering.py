@@ -11,7 +11,7 @@ from rich.table import Table
 from collegium.verify.verdict import Verdict
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import UNITS_PER_POINT, Fault
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 
 
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
@@ -21,7 +21,7 @@ def print_verdict(verdict: Verdict, as_json: bool) -> None:
     else:
         say(Console(), heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
         for fact in verdict.facts:
-            typer.echo(printable(f"agrees: {fact}"))
+            typer.echo(sanitize_line(f"agrees: {fact}"))
         Console().print(_table(verdict))
     _say_result(verdict, Console(stderr=as_json))
 
@@ -105,4 +105,4 @@ def say_no_verdict(reason: str, as_json: bool, code: str) -> None:
 
 def say(console: Console, sentence: str, style: str) -> None:
     """Print one line. A hostile endpoint or file may have a word in it, and could clear the screen."""
-    console.print(printable(sentence), style=style, markup=False, highlight=False, soft_wrap=True)
+    console.print(sanitize_line(sentence), style=style, markup=False, highlight=False, soft_wrap=True)

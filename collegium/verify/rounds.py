@@ -12,7 +12,7 @@ from collegium.verify.seeds import expected_seed, is_seed_missed
 from collegium.verify.signed import SignatureChecks
 from collegium.verify.verdict import Suspect
 from contracts.digests import ZERO_DIGEST
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol import settlement
 from contracts.protocol.events import (
     Attested,
@@ -144,7 +144,7 @@ class RoundChecks:
         view, node = self.view, event.node
         try:
             reveal = Reveal.parse(vars(event) | {"context": view.context})
-        except InvalidMessage as error:
+        except InvalidMessageError as error:
             fact, found = "the revealed scores", f"broken: {error}"
             raise build_mismatch(
                 fact, expected="in range", found=found, round_number=self._number, node=node
@@ -177,7 +177,7 @@ class RoundChecks:
             expected = self._submitted(Phase(phase - 1))
         else:
             expected = self.view.proposers if phase is Phase.TRAINING else self.view.voters
-        return settlement.ascending({*expected} - {*self._submitted(phase)})
+        return settlement.sort_addresses({*expected} - {*self._submitted(phase)})
 
     # What follows from it
 
@@ -282,7 +282,7 @@ class RoundChecks:
             if n in self._proven[Phase.ATTESTING] or not self._signatures.pinned.pins
         ]
         counts = Counter(digest for digest, _ in proven)
-        phase, aggregate_digest = settlement.outcome(reported.values(), voters)
+        phase, aggregate_digest = settlement.decide_outcome(reported.values(), voters)
         if aggregate_digest is not None and not settlement.is_majority(counts[aggregate_digest], voters):
             raise build_mismatch(
                 "the number of proven attestations of the model",
@@ -318,8 +318,8 @@ class RoundChecks:
         view, opened = self.view, self._submitted(Phase.OPENING)
         tolerance_micronats = self._terms.tolerance_micronats
         votes = settlement.Votes(view.proposers, view.voters, opened, self._reveals(), tolerance_micronats)
-        points = settlement.points(votes) if phase is Phase.FINAL else {}
-        faults = settlement.faults(
+        points = settlement.compute_points(votes) if phase is Phase.FINAL else {}
+        faults = settlement.find_faults(
             last_phase=view.phase,
             proposers=view.proposers,
             voters=view.voters,
@@ -329,7 +329,7 @@ class RoundChecks:
             revealed=self._submitted(Phase.REVEALING),
             tallies=(ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals),
         )
-        self._close(phase, settlement.results(points, faults))
+        self._close(phase, settlement.build_results(points, faults))
 
     def _close(self, phase: Phase, results: tuple[settlement.Result, ...]) -> None:
         self._enter(phase, self.view.context, None)
@@ -368,7 +368,7 @@ def model_after(view: RoundView) -> str:
 def _possible_models(attestations: list[tuple[str, int]], voters: int) -> set[str | None]:
     """What could be final if the other voters attested too; None for nothing."""
     return {
-        settlement.outcome(attestations + [(digest, score)] * (voters - len(attestations)), voters)[1]
+        settlement.decide_outcome(attestations + [(digest, score)] * (voters - len(attestations)), voters)[1]
         for digest in {ZERO_DIGEST, *(digest for digest, _ in attestations)}
         for score in (-SCORE_LIMIT_MICRONATS, SCORE_LIMIT_MICRONATS)
     }

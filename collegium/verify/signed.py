@@ -13,7 +13,7 @@ from collegium.verify.comparison import Comparison
 from collegium.verify.facts import SignedEvent, TaskFacts
 from collegium.verify.signers import PinnedSigners
 from collegium.verify.verdict import Suspect, fact_name
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import (
     ActionExecuted,
@@ -161,5 +161,5 @@ class SignatureChecks:
 def _recovered(digest: bytes, signature: str) -> str | None:
     try:
         return recover_signer(digest, signature)
-    except InvalidMessage:
+    except InvalidMessageError:
         return None

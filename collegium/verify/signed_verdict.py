@@ -12,11 +12,11 @@ from pydantic import ValidationError
 
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.verdict import Checkpoint
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Address, TaskNumber
 from contracts.protocol.signatures import personal_digest, recover_signer, sign
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 _TEXT = """Collegium verdict, version 1
 validator: {validator}
@@ -72,7 +72,7 @@ class SignedVerdict(Checkpoint):
             if recover_signer(personal_digest(text), signature) != verdict.validator:
                 raise InvalidInputError(f"{path} is not signed by the validator that it names")
         except ValidationError as error:
-            raise InvalidInputError(f"{path} is no verdict: {first_fault(error)}") from error
-        except (OSError, InvalidMessage) as error:
+            raise InvalidInputError(f"{path} is no verdict: {describe_validation_error(error)}") from error
+        except (OSError, InvalidMessageError) as error:
             raise InvalidInputError(f"{path} is no verdict: {error}") from error
         return verdict

@@ -6,7 +6,7 @@ from eth_utils.address import is_address, to_checksum_address
 
 from collegium.verify.errors import InvalidInputError
 from contracts.protocol.events import CouncilChanged
-from contracts.protocol.settlement import ascending
+from contracts.protocol.settlement import sort_addresses
 
 
 @dataclass
@@ -56,7 +56,7 @@ def parse_signers(text: str) -> PinnedSigners:
 
 
 def _council(threshold: str, members: list[str]) -> CouncilChanged:
-    distinct = ascending(set(map(_account, members)))
+    distinct = sort_addresses(set(map(_account, members)))
     if len(distinct) != len(members):
         raise ValueError("a member is named twice")
     if not threshold.isdecimal() or not 1 <= int(threshold) <= len(members):

@@ -26,7 +26,7 @@ from contracts.protocol.events import (
 )
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.protocol.phase import Phase
-from contracts.protocol.terms import IDLE_S, Terms
+from contracts.protocol.terms import MAX_IDLE_S, Terms
 from contracts.protocol.views import RoundView, TaskView
 
 
@@ -81,7 +81,7 @@ class TaskChecks:
             self._compare.require("a node that approves is admitted", node.admitted)
             approved.add(node.node)
             self.has_proven_approval |= is_proven
-        self.view = replace(view, approved=settlement.ascending(approved))
+        self.view = replace(view, approved=settlement.sort_addresses(approved))
 
     def request(self, is_eligible: Callable[[str], bool]) -> None:
         """Open the next round; ``is_eligible`` is the task's gate."""
@@ -95,7 +95,7 @@ class TaskChecks:
             if node.admitted and is_eligible(node.node)
             if node.admitted_unix_s <= max(view.created_unix_s, now - terms.notice_s)
         }
-        seats = settlement.seats(groups, number)
+        seats = settlement.assign_seats(groups, number)
         seed_block = expected_seed_block(self._facts, log.block, log.peek())
         request = RoundRequested(
             self._number, number, view.parent_digest, seed_block, now + terms.training_s, seats
@@ -208,7 +208,7 @@ class TaskChecks:
         return self.open_round
 
     def _is_idle(self) -> bool:
-        return self._log.now_unix_s > self._idle_since_unix_s + IDLE_S + self.view.terms.longest_round_s
+        return self._log.now_unix_s > self._idle_since_unix_s + MAX_IDLE_S + self.view.terms.longest_round_s
 
     def _abort(self) -> None:
         if self.open_round is not None:

@@ -121,7 +121,7 @@ class TreasuryChecks:
         until_unix_s = self._log.now_unix_s + self._task.view.terms.appeal_s
         for result in self._task.rounds[number - 1].results:
             if result.fault is not Fault.NONE:
-                amount = settlement.fine(result.fault, self._collateral, self._held[result.node])
+                amount = settlement.compute_fine(result.fault, self._collateral, self._held[result.node])
                 fine = Fined(self._number, number, result.node, result.fault, amount, until_unix_s)
                 self._fines[number, result.node] = fine
                 self._held[result.node] -= amount
@@ -135,10 +135,14 @@ class TreasuryChecks:
     def _claimable(self, group: int) -> int:
         if group in self._claimed or not self._is_due():
             return 0
-        return settlement.payout(self._funded.total(), self._task.view.terms.rounds, self._task.points[group])
+        return settlement.compute_payout(
+            self._funded.total(), self._task.view.terms.rounds, self._task.points[group]
+        )
 
     def _refundable(self, funder: str) -> int:
         if funder in self._refunded or not self._is_due():
             return 0
         rounds = self._task.view.terms.rounds
-        return settlement.refund(self._funded.total(), rounds, self._task.earned, self._funded[funder])
+        return settlement.compute_refund(
+            self._funded.total(), rounds, self._task.earned, self._funded[funder]
+        )

@@ -9,10 +9,10 @@ from typing import Self
 
 import numpy as np
 
-from contracts.adapter.manifest import FloatArray, Manifest, Named
-from contracts.errors import TensorMissing
+from contracts.adapter.manifest import FloatArray, Manifest, NamedTensor
+from contracts.errors import MissingTensorError
 
-_PIECE_BYTES = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
 class FileTensors(Mapping[str, FloatArray]):
@@ -22,19 +22,19 @@ class FileTensors(Mapping[str, FloatArray]):
     """
 
     def __init__(self, manifest: Manifest, path: Path) -> None:
-        """Raises InvalidAdapter as ``Manifest.decode``, and OSError."""
+        """Raises InvalidAdapterError as ``Manifest.decode``, and OSError."""
         with path.open("rb") as file:
-            pieces = iter(partial(file.read, _PIECE_BYTES), b"")
-            manifest.check_file(path.stat().st_size, pieces)
+            chunks = iter(partial(file.read, _CHUNK_BYTES), b"")
+            manifest.check_file(path.stat().st_size, chunks)
             self._map = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         self.data = memoryview(self._map)
         self._views = manifest.views(self.data)
 
-    def part(self, names: Iterable[str], prefix: str = "") -> Self:
+    def subset(self, names: Iterable[str], prefix: str = "") -> Self:
         """The tensors called ``prefix`` and one of the names, under that name."""
-        part = copy.copy(self)
-        part._views = {name: self._views[prefix + name] for name in names}
-        return part
+        subset = copy.copy(self)
+        subset._views = {name: self._views[prefix + name] for name in names}
+        return subset
 
     def __getitem__(self, name: str) -> FloatArray:
         self._map.madvise(mmap.MADV_DONTNEED)
@@ -47,20 +47,20 @@ class FileTensors(Mapping[str, FloatArray]):
         return len(self._views)
 
 
-def write_tensors(manifest: Manifest, tensors: Iterable[Named], path: Path) -> None:
+def write_tensors(manifest: Manifest, tensors: Iterable[NamedTensor], path: Path) -> None:
     """Write the canonical file of tensors that come one after the other, in any order.
 
     Raises:
-        InvalidAdapter: as ``Manifest.check``; the file is not whole then.
+        InvalidAdapterError: as ``Manifest.check``; the file is not whole then.
         OSError: it cannot be written.
     """
-    places = {spec.name: (spec, start) for spec, start in manifest.starts()}
+    remaining = {spec.name: (spec, start) for spec, start in manifest.offsets()}
     with path.open("wb") as file:
-        file.write(manifest.head())
+        file.write(manifest.file_header())
         for name, tensor in tensors:
-            spec, start = places.pop(name)
+            spec, start = remaining.pop(name)
             Manifest(tensors=(spec,)).check({name: tensor})
             file.seek(start)
             file.write(np.ascontiguousarray(tensor).data)
-    for name in places:
-        raise TensorMissing(f"tensor {name} is missing")
+    for name in remaining:
+        raise MissingTensorError(f"tensor {name} is missing")

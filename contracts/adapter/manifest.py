@@ -21,25 +21,25 @@ from numpy.typing import NDArray
 from pydantic import Field, StringConstraints, model_validator
 from safetensors import SafetensorError
 
-from contracts.digests import digest_text, sha256_digest
+from contracts.digests import format_digest, sha256_digest
 from contracts.errors import (
-    DigestMismatch,
-    NotCanonical,
-    NotFinite,
-    NotSafetensors,
-    TensorMissing,
-    TensorUnexpected,
-    WrongDtype,
-    WrongShape,
+    AdapterDigestMismatchError,
+    DtypeMismatchError,
+    MissingTensorError,
+    NonCanonicalFileError,
+    NonFiniteError,
+    NotSafetensorsError,
+    ShapeMismatchError,
+    UnexpectedTensorError,
 )
-from contracts.part import Part
-from contracts.sanitize import shown
+from contracts.part import SpecModel
+from contracts.sanitize import sanitize_excerpt
 
 Buffer = bytes | memoryview
 FloatArray = NDArray[np.float32] | NDArray[np.float16]
 Tensors = Mapping[str, FloatArray]
 """Tensor name → float32 or float16 array."""
-Named = tuple[str, FloatArray]
+NamedTensor = tuple[str, FloatArray]
 
 MOMENTUM_PREFIX = "outer_momentum."
 """Begins the names of an outer optimiser's tensors, which a parent carries and an adapter never does."""
@@ -52,15 +52,15 @@ _NUMPY_DTYPE: dict[DtypeName, np.dtype[np.float32] | np.dtype[np.float16]] = {
 }
 _HEADER_ALIGNMENT_BYTES = 8
 _LENGTH_BYTES = 8
-_STEP_BYTES = 1 << 20
-_EXPLAINED_BYTES = 16 << 20
+_CHUNK_BYTES = 1 << 20
+_MAX_DIAGNOSED_BYTES = 16 << 20
 """A wrong file up to this size is read whole, to say what is wrong with it."""
 
 TensorName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_.\-]{1,256}$")]
 Dimension = Annotated[int, Field(ge=1, le=1 << 24)]
 
 
-class TensorSpec(Part):
+class TensorSpec(SpecModel):
     """Name, dtype and shape of one tensor."""
 
     name: TensorName
@@ -78,24 +78,24 @@ class TensorSpec(Part):
         return _NUMPY_DTYPE[self.dtype]
 
 
-class Manifest(Part):
+class Manifest(SpecModel):
     """The tensors an adapter of one task has, ordered by name."""
 
     tensors: Annotated[tuple[TensorSpec, ...], Field(min_length=1, max_length=8192)]
 
     @model_validator(mode="after")
-    def _ordered_and_unique(self) -> Self:
+    def _check_sorted_and_unique(self) -> Self:
         names = [tensor.name for tensor in self.tensors]
         if names != sorted(set(names)):
             raise ValueError("the tensors of a manifest are ordered by name, each name once")
         return self
 
     @classmethod
-    def of(cls, tensors: Tensors) -> Self:
+    def from_tensors(cls, tensors: Tensors) -> Self:
         """The manifest that ``tensors`` fulfil.
 
         Raises:
-            WrongDtype: a tensor is neither float32 nor float16.
+            DtypeMismatchError: a tensor is neither float32 nor float16.
         """
         return cls(
             tensors=tuple(
@@ -119,7 +119,7 @@ class Manifest(Part):
     @property
     def file_bytes(self) -> int:
         """Exact size of an adapter's canonical file."""
-        return len(self.head()) + self._values_bytes
+        return len(self.file_header()) + self._values_bytes
 
     @property
     def _values_bytes(self) -> int:
@@ -129,50 +129,52 @@ class Manifest(Part):
         """Refuse tensors that are not exactly what the manifest says, or not finite.
 
         Raises:
-            TensorMissing, TensorUnexpected, WrongShape, WrongDtype, NotFinite.
+            MissingTensorError, UnexpectedTensorError, ShapeMismatchError, DtypeMismatchError, NonFiniteError.
         """
         expected = {tensor.name: tensor for tensor in self.tensors}
         for name in sorted(expected.keys() - tensors.keys()):
-            raise TensorMissing(f"tensor {name} is missing")
+            raise MissingTensorError(f"tensor {name} is missing")
         for name in sorted(tensors.keys() - expected.keys()):
-            raise TensorUnexpected(f"tensor {name[:80]!r} is not in the manifest")
+            raise UnexpectedTensorError(f"tensor {name[:80]!r} is not in the manifest")
         for name, spec in expected.items():
             array = tensors[name]
             if array.dtype != spec.numpy_dtype:
-                raise WrongDtype(f"tensor {name} is {array.dtype}, the manifest says {spec.dtype}")
+                raise DtypeMismatchError(f"tensor {name} is {array.dtype}, the manifest says {spec.dtype}")
             if array.shape != spec.shape:
-                raise WrongShape(f"tensor {name} has shape {array.shape}, the manifest says {spec.shape}")
+                raise ShapeMismatchError(
+                    f"tensor {name} has shape {array.shape}, the manifest says {spec.shape}"
+                )
             if not np.isfinite(array).all():
-                raise NotFinite(f"tensor {name} holds NaN or an infinity")
+                raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
 
     def encode(self, tensors: Tensors) -> bytes:
         """The canonical file of an adapter that fulfils the manifest.
 
         Raises:
-            InvalidAdapter: as ``check``.
+            InvalidAdapterError: as ``check``.
         """
-        return b"".join(self.pieces(tensors))
+        return b"".join(self.iter_chunks(tensors))
 
-    def pieces(self, tensors: Tensors) -> Iterator[Buffer]:
+    def iter_chunks(self, tensors: Tensors) -> Iterator[Buffer]:
         """The canonical file in pieces, one after the other, for who writes it to a disk.
 
         Raises:
-            InvalidAdapter: as ``check``, before the first piece.
+            InvalidAdapterError: as ``check``, before the first piece.
         """
         self.check(tensors)
-        yield self.head()
+        yield self.file_header()
         for spec in self.tensors:
             yield _values(tensors[spec.name])
 
-    def pieces_as_made(self, make: Callable[[str], FloatArray]) -> Iterator[Buffer]:
-        """The canonical file in pieces, of tensors that ``make`` makes by name, one after the other.
+    def iter_chunks_lazily(self, make_tensor: Callable[[str], FloatArray]) -> Iterator[Buffer]:
+        """The canonical file in pieces, of tensors that ``make_tensor`` makes by name, one after the other.
 
         Raises:
-            InvalidAdapter: as ``check``, in front of the tensor's own piece.
+            InvalidAdapterError: as ``check``, in front of the tensor's own piece.
         """
-        yield self.head()
+        yield self.file_header()
         for spec in self.tensors:
-            tensor = make(spec.name)
+            tensor = make_tensor(spec.name)
             Manifest(tensors=(spec,)).check({spec.name: tensor})
             yield _values(tensor)
 
@@ -182,84 +184,86 @@ class Manifest(Part):
         They are read-only views of ``data``, which may be a memory map: nothing is copied.
 
         Raises:
-            DigestMismatch: the bytes have another SHA-256.
-            NotSafetensors: the bytes are no safetensors file.
-            NotCanonical: the header is not the canonical one.
-            InvalidAdapter: as ``check``.
+            AdapterDigestMismatchError: the bytes have another SHA-256.
+            NotSafetensorsError: the bytes are no safetensors file.
+            NonCanonicalFileError: the header is not the canonical one.
+            InvalidAdapterError: as ``check``.
         """
         if digest is not None and sha256_digest(data) != digest:
-            raise _other_digest(digest)
-        head = self.head()
+            raise _digest_mismatch(digest)
+        head = self.file_header()
         if len(data) != len(head) + self._values_bytes or data[: len(head)] != head:
-            self._refuse(data)
+            self._raise_diagnosis(data)
         tensors = self.views(data)
         self.check(tensors)
         return tensors
 
     def views(self, data: Buffer) -> dict[str, FloatArray]:
         """The tensors of a file that was checked before, as read-only views; no value is looked at."""
-        return {spec.name: _view(data, start, spec) for spec, start in self.starts()}
+        return {spec.name: _view(data, start, spec) for spec, start in self.offsets()}
 
-    def starts(self) -> Iterator[tuple[TensorSpec, int]]:
+    def offsets(self) -> Iterator[tuple[TensorSpec, int]]:
         """Each tensor, and the byte of the file at which its values begin."""
-        start = len(self.head())
+        start = len(self.file_header())
         for spec in self.tensors:
             yield spec, start
             start += spec.size_bytes
 
-    def check_file(self, size_bytes: int, pieces: Iterable[bytes], *, digest: str | None = None) -> None:
+    def check_file(self, size_bytes: int, chunks: Iterable[bytes], *, digest: str | None = None) -> None:
         """Refuse what ``decode`` refuses, with a piece or two of the file in memory at a time.
 
         Raises:
-            InvalidAdapter: as ``decode``. Of a large file with another head, only that it has one.
+            InvalidAdapterError: as ``decode``. Of a large file with another head, only that it has one.
         """
-        file, head = _Reader(pieces), self.head()
-        begin = file.read(len(head))
-        if size_bytes != self.file_bytes or begin != head:
-            if size_bytes <= _EXPLAINED_BYTES:
-                self.decode(begin + file.read(size_bytes), digest=digest)
-            raise NotCanonical(
+        file, head = _ChunkReader(chunks), self.file_header()
+        prefix = file.read(len(head))
+        if size_bytes != self.file_bytes or prefix != head:
+            if size_bytes <= _MAX_DIAGNOSED_BYTES:
+                self.decode(prefix + file.read(size_bytes), digest=digest)
+            raise NonCanonicalFileError(
                 f"the adapter's file has {size_bytes} bytes and is not the one of the task's tensors, "
                 f"which has {self.file_bytes}"
             )
         not_finite = None
         for spec in self.tensors:
-            for start in range(0, spec.size_bytes, _STEP_BYTES):
-                values = np.frombuffer(file.read(min(_STEP_BYTES, spec.size_bytes - start)), spec.numpy_dtype)
+            for start in range(0, spec.size_bytes, _CHUNK_BYTES):
+                values = np.frombuffer(
+                    file.read(min(_CHUNK_BYTES, spec.size_bytes - start)), spec.numpy_dtype
+                )
                 if not np.isfinite(values).all():
                     not_finite = not_finite or spec.name
         # First: bytes that went bad on a disk say nothing about who made the adapter.
-        if digest is not None and digest_text(file.sha256.digest()) != digest:
-            raise _other_digest(digest)
+        if digest is not None and format_digest(file.sha256.digest()) != digest:
+            raise _digest_mismatch(digest)
         if not_finite is not None:
-            raise NotFinite(f"tensor {not_finite} holds NaN or an infinity")
+            raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
 
-    def cut_from(self, whole: "Manifest", pieces: Iterable[bytes]) -> Iterator[bytes]:
-        """The canonical file in pieces, out of that of ``whole``, which has these tensors and more.
+    def extract_from(self, source: "Manifest", chunks: Iterable[bytes]) -> Iterator[bytes]:
+        """The canonical file in pieces, out of that of ``source``, which has these tensors and more.
 
         Bytes are copied; none is checked.
         """
-        file, wanted = _Reader(pieces), set(self.tensors)
-        file.read(len(whole.head()))
-        yield self.head()
-        for spec in whole.tensors:
-            for start in range(0, spec.size_bytes, _STEP_BYTES):
-                values = file.read(min(_STEP_BYTES, spec.size_bytes - start))
+        file, wanted = _ChunkReader(chunks), set(self.tensors)
+        file.read(len(source.file_header()))
+        yield self.file_header()
+        for spec in source.tensors:
+            for start in range(0, spec.size_bytes, _CHUNK_BYTES):
+                values = file.read(min(_CHUNK_BYTES, spec.size_bytes - start))
                 if spec in wanted:
                     yield values
 
-    def _refuse(self, data: Buffer) -> NoReturn:
+    def _raise_diagnosis(self, data: Buffer) -> NoReturn:
         """Say what is wrong with a file that does not have the canonical head and length."""
         try:
             tensors = safetensors.numpy.load(bytes(data))
         except (SafetensorError, KeyError, ValueError, TypeError, OverflowError) as error:
             # The library quotes the header, whose text the file's maker chose.
-            reason = shown(str(error))
-            raise NotSafetensors(f"the adapter is not a safetensors file: {reason}") from error
+            reason = sanitize_excerpt(str(error))
+            raise NotSafetensorsError(f"the adapter is not a safetensors file: {reason}") from error
         self.check(tensors)
-        raise NotCanonical("the adapter's tensors are right but its file is not in canonical form")
+        raise NonCanonicalFileError("the adapter's tensors are right but its file is not in canonical form")
 
-    def head(self) -> bytes:
+    def file_header(self) -> bytes:
         """The canonical file up to the first tensor's values."""
         header = self._header()
         return len(header).to_bytes(_LENGTH_BYTES, "little") + header
@@ -279,26 +283,26 @@ class Manifest(Part):
         return header + b" " * (-len(header) % _HEADER_ALIGNMENT_BYTES)
 
 
-class _Reader:
+class _ChunkReader:
     """Pieces of any size, read by the byte; ``sha256`` is of the pieces that were begun."""
 
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces = iter(pieces)
+    def __init__(self, chunks: Iterable[bytes]) -> None:
+        self._chunks = iter(chunks)
         self._rest = bytearray()
         self.sha256 = hashlib.sha256()
 
     def read(self, size_bytes: int) -> bytes:
         """So many bytes, or what is left."""
-        while len(self._rest) < size_bytes and (piece := next(self._pieces, None)) is not None:
-            self.sha256.update(piece)
-            self._rest += piece
+        while len(self._rest) < size_bytes and (chunk := next(self._chunks, None)) is not None:
+            self.sha256.update(chunk)
+            self._rest += chunk
         data = bytes(memoryview(self._rest)[:size_bytes])
         del self._rest[:size_bytes]
         return data
 
 
-def _other_digest(digest: str) -> DigestMismatch:
-    return DigestMismatch(f"the adapter's bytes do not have the digest {digest}")
+def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:
+    return AdapterDigestMismatchError(f"the adapter's bytes do not have the digest {digest}")
 
 
 def adapter_digest(data: bytes) -> str:
@@ -323,4 +327,4 @@ def _dtype_name(name: str, array: FloatArray) -> DtypeName:
     for dtype_name, dtype in _NUMPY_DTYPE.items():
         if array.dtype == dtype:
             return dtype_name
-    raise WrongDtype(f"tensor {name} is {array.dtype}; adapters are float32 or float16")
+    raise DtypeMismatchError(f"tensor {name} is {array.dtype}; adapters are float32 or float16")

@@ -7,6 +7,6 @@ chooses: what they multiply and add is exact (``exact_products``). Memory stays 
 however many contributions there are; where updates are folded, at the result and two modules.
 """
 
-from contracts.aggregation.contribution import Contribution, aggregate, aggregate_in_turn
+from contracts.aggregation.contribution import Contribution, aggregate, iter_aggregate
 
-__all__ = ["Contribution", "aggregate", "aggregate_in_turn"]
+__all__ = ["Contribution", "aggregate", "iter_aggregate"]

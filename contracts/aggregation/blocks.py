@@ -11,10 +11,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.errors import BrokenArithmetic, NotFinite
+from contracts.errors import FloatingPointModeError, NonFiniteError
 
-Wide = NDArray[np.float64]
-Kernel = Callable[[Sequence[FloatArray]], Wide]
+Float64Array = NDArray[np.float64]
+Kernel = Callable[[Sequence[FloatArray]], Float64Array]
 """N rows of one block, in the tensors' dtype → the block of the result in float64, of the same length."""
 
 BLOCK = 1 << 15
@@ -32,14 +32,14 @@ def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArra
             yield [flat[start : start + block] for flat in flat_N]
 
 
-def by_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK) -> dict[str, FloatArray]:
+def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK) -> dict[str, FloatArray]:
     """The tensors that ``kernel`` makes block by block: names, shapes and dtypes of the first adapter.
 
     Each block is cast once. A cast that overflows is refused; one that underflows to −0 becomes +0, so
     that no result depends on the sign of a zero, which np.minimum and np.maximum leave open.
 
     Raises:
-        NotFinite: the result holds NaN or an infinity after the cast.
+        NonFiniteError: the result holds NaN or an infinity after the cast.
     """
     result: dict[str, FloatArray] = {}
     rows_of_block = blocks(adapters_N, block)
@@ -49,11 +49,11 @@ def by_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK)
             tensor = np.empty(like.shape, dtype=like.dtype)
             flat = tensor.reshape(-1)
             for start in range(0, flat.size, block):
-                piece = flat[start : start + block]
-                np.copyto(piece, kernel(next(rows_of_block)), casting="same_kind")
-                np.add(piece, piece.dtype.type(0), out=piece)
-                if not np.isfinite(piece).all():
-                    raise NotFinite(f"the aggregate's tensor {name} is not finite")
+                output = flat[start : start + block]
+                np.copyto(output, kernel(next(rows_of_block)), casting="same_kind")
+                np.add(output, output.dtype.type(0), out=output)
+                if not np.isfinite(output).all():
+                    raise NonFiniteError(f"the aggregate's tensor {name} is not finite")
             result[name] = tensor
     return result
 
@@ -64,12 +64,12 @@ def require_ieee_arithmetic() -> None:
     A library that was built for speed can switch the whole thread to that when it is loaded.
 
     Raises:
-        BrokenArithmetic: they do.
+        FloatingPointModeError: they do.
     """
-    least = np.array([np.finfo(np.float64).tiny])
+    smallest_normal = np.array([np.finfo(np.float64).tiny])
     subnormal = np.array([np.finfo(np.float32).smallest_subnormal])
-    if not (np.multiply(least, 0.5)[0] and subnormal.astype(np.float64)[0]):
-        raise BrokenArithmetic("this process flushes subnormal numbers to zero")
+    if not (np.multiply(smallest_normal, 0.5)[0] and subnormal.astype(np.float64)[0]):
+        raise FloatingPointModeError("this process flushes subnormal numbers to zero")
 
 
 class Scratch:
@@ -80,13 +80,13 @@ class Scratch:
         self._wide_B = np.empty(block)
         self._near_B = {dtype: np.empty(block, dtype=dtype) for dtype in (np.float32, np.float16)}
 
-    def zeros(self, length: int) -> Wide:
+    def zeros(self, length: int) -> Float64Array:
         """The running total, at +0."""
         total = self._total_B[:length]
         total.fill(0.0)
         return total
 
-    def widened(self, row: FloatArray) -> Wide:
+    def widened(self, row: FloatArray) -> Float64Array:
         """``row`` in float64, which holds every float32 and float16 exactly."""
         wide, near = self._wide_B, self._near_B[row.dtype.type]
         if row.size < wide.size:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from contracts.adapter.manifest import FloatArray, Named, Tensors
+from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.aggregation import inner_products
 from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.coordinate_median import coordinate_median
@@ -25,7 +25,7 @@ from contracts.aggregation.spec import (
 )
 from contracts.aggregation.trimmed_mean import trimmed_mean
 from contracts.aggregation.weighted_mean import weighted_mean
-from contracts.errors import TensorMissing, TensorUnexpected, WrongDtype, WrongShape
+from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismatchError, UnexpectedTensorError
 
 MAX_WEIGHT = 1 << 29
 """Weights stay below this: their products with a float32 are then exact in float64."""
@@ -58,32 +58,32 @@ def aggregate(
 
     Raises:
         ValueError: there is nothing to aggregate, a node contributes twice, or a weight is out of range.
-        InvalidAdapter: names, shapes or dtypes differ from the parent's, or a contribution or the result
+        InvalidAdapterError: names, shapes or dtypes differ from the parent's, or a contribution or the result
             holds NaN or an infinity.
-        BrokenArithmetic: this process does not compute as IEEE 754 says.
+        FloatingPointModeError: this process does not compute as IEEE 754 says.
     """
-    return dict(aggregate_in_turn(rule, contributions, parent=parent))
+    return dict(iter_aggregate(rule, contributions, parent=parent))
 
 
-def aggregate_in_turn(
+def iter_aggregate(
     rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
-) -> Iterator[Named]:
+) -> Iterator[NamedTensor]:
     """The tensors of ``aggregate`` one after the other, for who has no room for all. Errors as there."""
     require_ieee_arithmetic()
     distinct = _distinct_in_node_order(contributions)
     if not distinct:
         raise ValueError("nothing to aggregate")
     for contribution in distinct:
-        _require_alike(contribution.tensors, parent)
+        _require_same_layout(contribution.tensors, parent)
     adapters_N = [contribution.tensors for contribution in distinct]
     match rule:
         case CoordinateMedian():
-            return _by_groups(coordinate_median, adapters_N)
+            return _aggregate_in_groups(coordinate_median, adapters_N)
         case TrimmedMean(trim=trim):
-            return _by_groups(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
+            return _aggregate_in_groups(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
         case Mean(space="factors"):
             # The weighted mean gives the same bytes, in more time.
-            return _by_groups(mean, adapters_N)
+            return _aggregate_in_groups(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
@@ -93,25 +93,25 @@ def aggregate_in_turn(
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
-        return _by_groups(lambda some_N: weighted_mean(some_N, coefficients, total), points)
+        return _aggregate_in_groups(lambda some_N: weighted_mean(some_N, coefficients, total), points)
     return refit(points, [coefficient / total for coefficient in coefficients], parent)
 
 
-def _by_groups(
-    fold: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
-) -> Iterator[Named]:
+def _aggregate_in_groups(
+    apply_rule: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
+) -> Iterator[NamedTensor]:
     """What an elementwise rule makes of the adapters, a few tensors at a time."""
     groups: list[list[str]] = []
-    room_bytes = 0
+    free_bytes = 0
     for name in sorted(adapters_N[0]):
         size_bytes = adapters_N[0][name].nbytes
-        if not groups or size_bytes > room_bytes:
+        if not groups or size_bytes > free_bytes:
             groups.append([])
-            room_bytes = _GROUP_BYTES
+            free_bytes = _GROUP_BYTES
         groups[-1].append(name)
-        room_bytes -= size_bytes
+        free_bytes -= size_bytes
     for names in groups:
-        yield from fold([{name: adapter[name] for name in names} for adapter in adapters_N]).items()
+        yield from apply_rule([{name: adapter[name] for name in names} for adapter in adapters_N]).items()
 
 
 def _coefficients(
@@ -123,7 +123,9 @@ def _coefficients(
     """How much of each contribution the rule takes, in shares of their sum."""
     if isinstance(rule, Mean | WeightedMean):
         return [float(weight) for weight in weights_N]
-    products = inner_products.of_factors if rule.space == "factors" else inner_products.of_updates
+    products = (
+        inner_products.factor_gram_matrix if rule.space == "factors" else inner_products.update_gram_matrix
+    )
     products_NN = products(adapters_N, parent)
     match rule:
         case NormClippedMean(max_norm_millionths=max_norm_millionths):
@@ -159,13 +161,15 @@ def _distinct_in_node_order(contributions: Sequence[Contribution]) -> list[Contr
     return list(distinct.values())
 
 
-def _require_alike(tensors: Tensors, parent: Tensors) -> None:
+def _require_same_layout(tensors: Tensors, parent: Tensors) -> None:
     for name in sorted(parent.keys() - tensors.keys()):
-        raise TensorMissing(f"tensor {name} is missing in a contribution")
+        raise MissingTensorError(f"tensor {name} is missing in a contribution")
     for name in sorted(tensors.keys() - parent.keys()):
-        raise TensorUnexpected(f"tensor {name[:80]!r} of a contribution is not in the parent")
+        raise UnexpectedTensorError(f"tensor {name[:80]!r} of a contribution is not in the parent")
     for name, array in tensors.items():
         if array.shape != parent[name].shape:
-            raise WrongShape(f"tensor {name} has shape {array.shape}, in the parent {parent[name].shape}")
+            raise ShapeMismatchError(
+                f"tensor {name} has shape {array.shape}, in the parent {parent[name].shape}"
+            )
         if array.dtype != parent[name].dtype:
-            raise WrongDtype(f"tensor {name} is {array.dtype}, in the parent {parent[name].dtype}")
+            raise DtypeMismatchError(f"tensor {name} is {array.dtype}, in the parent {parent[name].dtype}")

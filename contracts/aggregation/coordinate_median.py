@@ -14,6 +14,6 @@ def coordinate_median(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:
     halved in float64, so that they cannot overflow.
 
     Raises:
-        NotFinite: a contribution or the result holds NaN or an infinity.
+        NonFiniteError: a contribution or the result holds NaN or an infinity.
     """
     return trimmed_mean(adapters_N, len(adapters_N))

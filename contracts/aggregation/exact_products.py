@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.aggregation.blocks import Wide
-from contracts.errors import NotFinite
+from contracts.aggregation.blocks import Float64Array
+from contracts.errors import NonFiniteError
 
 FLOAT64_BITS = 53
 BITS = 20
@@ -24,20 +24,20 @@ TERMS = 1 << (FLOAT64_BITS - 2 * BITS)
 """So many products of two such numbers are added up exactly."""
 
 
-def unit_of(values: NDArray[np.floating], bits: int = BITS, axis: int | None = None) -> Wide:
+def rounding_unit(values: NDArray[np.floating], bits: int = BITS, axis: int | None = None) -> Float64Array:
     """The power of two of which the greatest number is at most 2^bits: of all, or along an axis, which stays.
 
     Raises:
-        NotFinite: there is NaN or an infinity.
+        NonFiniteError: there is NaN or an infinity.
     """
     greatest = np.maximum(values.max(axis=axis, keepdims=True), -values.min(axis=axis, keepdims=True))
     if not np.isfinite(greatest).all():
-        raise NotFinite("a contribution holds NaN or an infinity")
-    units: Wide = np.ldexp(1.0, np.frexp(greatest)[1] - bits)
+        raise NonFiniteError("a contribution holds NaN or an infinity")
+    units: Float64Array = np.ldexp(1.0, np.frexp(greatest)[1] - bits)
     return units
 
 
-def round_to(units: Wide, values: Wide) -> None:
+def round_to(units: Float64Array, values: Float64Array) -> None:
     """Round to whole multiples of the units, in place; to even where two are as near."""
     # Of this sum the last bit is worth a unit: adding rounds to it, and subtracting is exact.
     addend = units * (1.5 * 2.0 ** (FLOAT64_BITS - 1))
@@ -45,7 +45,7 @@ def round_to(units: Wide, values: Wide) -> None:
     np.subtract(values, addend, out=values)
 
 
-def product(left_QD: Wide, right_DS: Wide) -> Wide:
+def product(left_QD: Float64Array, right_DS: Float64Array) -> Float64Array:
     """left · right; (Q, S). Each row of left and column of right has one unit, and ``BITS``.
 
     Pieces of ``TERMS`` are exact; they are added one after the other.
@@ -56,7 +56,7 @@ def product(left_QD: Wide, right_DS: Wide) -> Wide:
     return total_QS
 
 
-def blas_in_one_thread() -> contextlib.AbstractContextManager[object]:
+def single_threaded_blas() -> contextlib.AbstractContextManager[object]:
     """Keep BLAS from starting threads: they wait for one another busily, which a loaded machine pays for."""
     limits: contextlib.AbstractContextManager[object] = _thread_pools().limit(limits=1, user_api="blas")
     return limits

@@ -9,8 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.blocks import Wide
-from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, round_to, unit_of
+from contracts.aggregation.blocks import Float64Array
+from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, round_to, rounding_unit
 
 _A, _B = ".lora_A.weight", ".lora_B.weight"
 _MAX_CUBED_RANKS = 1 << 29
@@ -18,7 +18,7 @@ _MAX_CUBED_RANKS = 1 << 29
 tiny. So many take a minute for 16 proposals, and each voter folds them 17 times."""
 
 
-def rooms_for(tensors: Tensors, count: int) -> tuple[Wide, Wide]:
+def allocate_stack_buffers(tensors: Tensors, count: int) -> tuple[Float64Array, Float64Array]:
     """Room for stacks of so many A, and of so many B, of any module: new memory for each takes long."""
     names = factor_names(tensors.keys())
     return (
@@ -40,7 +40,7 @@ def factor_names(names: Collection[str]) -> list[tuple[str, str]]:
     return [(name, name.removesuffix(_A) + _B) for name in sorted(names) if name.endswith(_A)]
 
 
-def require_foldable(shapes: Mapping[str, tuple[int, ...]]) -> None:
+def validate_lora_shapes(shapes: Mapping[str, tuple[int, ...]]) -> None:
     """Refuse tensors, given by their names and shapes, whose updates no round could fold.
 
     Raises:
@@ -60,20 +60,20 @@ def require_foldable(shapes: Mapping[str, tuple[int, ...]]) -> None:
 class Stack:
     """N matrices of shape (R, D) on top of one another, each rounded for exact products."""
 
-    def __init__(self, matrices_N: Sequence[FloatArray], room: Wide) -> None:
-        """``room`` is one row of numbers, as many as there are or more, which the stack writes to.
+    def __init__(self, matrices_N: Sequence[FloatArray], buffer: Float64Array) -> None:
+        """``buffer`` is one row of numbers, as many as there are or more, which the stack writes to.
 
         Raises:
-            NotFinite: a matrix holds NaN or an infinity.
+            NonFiniteError: a matrix holds NaN or an infinity.
         """
         self.count = len(matrices_N)
         self.rank, columns = matrices_N[0].shape
-        rows_in_all = self.count * self.rank
-        self.values_SD: Wide = room[: rows_in_all * columns].reshape(rows_in_all, columns)
-        self._units_S1: Wide = np.empty((self.count * self.rank, 1))
+        num_rows = self.count * self.rank
+        self.values_SD: Float64Array = buffer[: num_rows * columns].reshape(num_rows, columns)
+        self._units_S1: Float64Array = np.empty((self.count * self.rank, 1))
         # One after the other, so that each stays in the cache until it is rounded.
         for index, matrix_RD in enumerate(matrices_N):
-            rows, unit = self.rows(index), unit_of(matrix_RD)
+            rows, unit = self.rows(index), rounding_unit(matrix_RD)
             np.copyto(self.values_SD[rows], matrix_RD)
             round_to(unit, self.values_SD[rows])
             self._units_S1[rows] = unit
@@ -82,16 +82,16 @@ class Stack:
         """Where the matrix with this index is."""
         return slice(index * self.rank, (index + 1) * self.rank)
 
-    def times(self, factor_QD: Wide) -> Wide:
+    def times(self, factor_QD: Float64Array) -> Float64Array:
         """factor · matrixᵀ for each matrix, of a factor with rounded rows: (Q, N, R)."""
         return product(factor_QD, self.values_SD.T).reshape(len(factor_QD), self.count, self.rank)
 
-    def combined(self, coefficients_QNR: Wide) -> Wide:
+    def combined(self, coefficients_QNR: Float64Array) -> Float64Array:
         """Σ coefficients · matrix over the matrices: (Q, D). The coefficients are rounded for it."""
         coefficients_QS = coefficients_QNR.reshape(-1, self.count * self.rank) * self._units_S1[:, 0]
         # All of a row's terms count in one unit, so that their sum is exact too.
         bits = FLOAT64_BITS - BITS - (coefficients_QS.shape[1] - 1).bit_length()
-        round_to(unit_of(coefficients_QS, bits, axis=1), coefficients_QS)
+        round_to(rounding_unit(coefficients_QS, bits, axis=1), coefficients_QS)
         coefficients_QS /= self._units_S1[:, 0]
-        total_QD: Wide = coefficients_QS @ self.values_SD
+        total_QD: Float64Array = coefficients_QS @ self.values_SD
         return total_QD

@@ -5,13 +5,13 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from contracts.aggregation.blocks import Wide
+from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.inner_products import squared_distances
 from contracts.aggregation.spec import MILLION
 
 
 def geometric_median(
-    products_NN: Wide, weights_N: Sequence[int], iterations: int, smoothing_millionths: int
+    products_NN: Float64Array, weights_N: Sequence[int], iterations: int, smoothing_millionths: int
 ) -> list[float]:
     """Coefficients of nearly the point with the least Σ weight · ‖x − point‖₂ over N contributions.
 
@@ -28,17 +28,17 @@ def geometric_median(
     return _coefficients(weights_N, distances, smoothing)
 
 
-def _median_distances(squared_NN: Wide) -> list[float]:
+def _median_distances(squared_NN: Float64Array) -> list[float]:
     """Each contribution's lower median distance from the others; 0 where there is no other."""
-    places = range(len(squared_NN))
+    indices = range(len(squared_NN))
     medians: list[float] = []
-    for place in places:
-        others = sorted(float(squared_NN[place, other]) for other in places if other != place)
+    for index in indices:
+        others = sorted(float(squared_NN[index, other]) for other in indices if other != index)
         medians.append(math.sqrt(others[(len(others) - 1) // 2]) if others else 0.0)
     return medians
 
 
-def _distances_from(products_NN: Wide, coefficients_N: Sequence[float]) -> list[float]:
+def _distances_from(products_NN: Float64Array, coefficients_N: Sequence[float]) -> list[float]:
     """The distance of each contribution from the point Σ coefficient · x / Σ coefficient."""
     total, with_point_N = 0.0, np.zeros(len(products_NN))
     for coefficient, products_N in zip(coefficients_N, products_NN, strict=True):

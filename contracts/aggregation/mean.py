@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.blocks import Scratch, Wide, by_blocks
+from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 
 
 def mean(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:
@@ -16,15 +16,15 @@ def mean(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:
     on single elements, so no machine, thread count or SIMD width can change a bit.
 
     Raises:
-        NotFinite: the result holds NaN or an infinity.
+        NonFiniteError: the result holds NaN or an infinity.
     """
     scratch = Scratch()
     divisor = np.float64(len(adapters_N))
 
-    def kernel(rows_N: Sequence[FloatArray]) -> Wide:
+    def kernel(rows_N: Sequence[FloatArray]) -> Float64Array:
         total = scratch.zeros(rows_N[0].size)
         for row in rows_N:
             np.add(total, scratch.widened(row), out=total)
         return np.divide(total, divisor, out=total)
 
-    return by_blocks(adapters_N, kernel)
+    return map_blocks(adapters_N, kernel)

@@ -3,18 +3,20 @@
 import math
 from collections.abc import Sequence
 
-from contracts.aggregation.blocks import Wide
+from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.spec import MILLION
 
 
-def norm_clipped_mean(products_NN: Wide, weights_N: Sequence[int], max_norm_millionths: int) -> list[float]:
+def norm_clipped_mean(
+    products_NN: Float64Array, weights_N: Sequence[int], max_norm_millionths: int
+) -> list[float]:
     """weight · min(1, max_norm / ‖update‖₂) of each contribution; the parent gets the rest of the weights.
 
     Sun et al. 2019, "Can You Really Backdoor Federated Learning?" (arXiv:1911.07963). The norm is over all
     tensors of an adapter together.
     """
     max_norm = max_norm_millionths / MILLION
-    norms_N = [math.sqrt(products_NN[place, place]) for place in range(len(weights_N))]
+    norms_N = [math.sqrt(products_NN[index, index]) for index in range(len(weights_N))]
     return [
         float(weight) if norm <= max_norm else weight * max_norm / norm
         for weight, norm in zip(weights_N, norms_N, strict=True)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.blocks import Scratch, Wide, by_blocks
+from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 from contracts.aggregation.spec import MILLION, Momentum, Nesterov
 
 
@@ -18,19 +18,19 @@ def new_momentum(
     (Douillard et al. 2023, arXiv:2311.08105).
 
     Raises:
-        NotFinite: the momentum does not fit float32.
+        NonFiniteError: the momentum does not fit float32.
     """
     beta = optimiser.momentum_millionths / MILLION
     scratch = Scratch()
 
-    def kernel(rows: Sequence[FloatArray]) -> Wide:
+    def kernel(rows: Sequence[FloatArray]) -> Float64Array:
         momentum_row, parent_row, aggregate_row = rows
         total = scratch.zeros(momentum_row.size)
         np.add(total, parent_row, out=total)
         np.subtract(total, aggregate_row, out=total)
         return np.add(total, np.multiply(scratch.widened(momentum_row), beta), out=total)
 
-    return by_blocks([momentum, parent, aggregate], kernel)
+    return map_blocks([momentum, parent, aggregate], kernel)
 
 
 def step(
@@ -43,13 +43,13 @@ def step(
     and momentum in deep learning") that DiLoCo uses. In float64, cast once to the adapter's dtype.
 
     Raises:
-        NotFinite: the step leaves the adapter's dtype.
+        NonFiniteError: the step leaves the adapter's dtype.
     """
     beta = optimiser.momentum_millionths / MILLION
     learning_rate = optimiser.learning_rate_millionths / MILLION
     scratch = Scratch()
 
-    def kernel(rows: Sequence[FloatArray]) -> Wide:
+    def kernel(rows: Sequence[FloatArray]) -> Float64Array:
         parent_row, aggregate_row, momentum_row = rows
         direction = scratch.widened(momentum_row)
         total = scratch.zeros(parent_row.size)
@@ -63,4 +63,4 @@ def step(
         np.add(total, parent_row, out=total)
         return np.subtract(total, direction, out=total)
 
-    return by_blocks([parent, aggregate, momentum], kernel)
+    return map_blocks([parent, aggregate, momentum], kernel)

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray
-from contracts.errors import NotFinite
+from contracts.errors import NonFiniteError
 
 SORTING_BLOCK = 1 << 13
 """Sixteen float32 rows of this length fit a core's cache."""
@@ -51,7 +51,7 @@ class Sorter:
         Where −0 and +0 meet, either may come first: what is made of the rows must not tell them apart.
 
         Raises:
-            NotFinite: a row holds NaN or an infinity.
+            NonFiniteError: a row holds NaN or an infinity.
         """
         length = rows_N[0].size
         *sorted_N, spare = [row[:length] for row in self._rows_NB]
@@ -63,5 +63,5 @@ class Sorter:
             sorted_N[i], spare = spare, sorted_N[i]
         # A NaN wins every comparison, and every input meets the first row somewhere: it ends up there.
         if not (np.isfinite(sorted_N[0]).all() and np.isfinite(sorted_N[-1]).all()):
-            raise NotFinite("a contribution holds NaN or an infinity")
+            raise NonFiniteError("a contribution holds NaN or an infinity")
         return sorted_N

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from contracts.part import Part
+from contracts.part import SpecModel
 
 MAX_CONTRIBUTIONS = 16
 """The protocol's bound on the proposers of a round (``contracts.protocol.messages.MAX_PROPOSERS``)."""
@@ -25,43 +25,43 @@ Space = Literal["factors", "updates"]
 Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
 
-class _Rule(Part):
+class _Rule(SpecModel):
     @property
     def min_contributions(self) -> int:
         """With fewer contributions than this, the rule does not do what its parameters promise."""
         return 1
 
 
-class _InEitherSpace(_Rule):
+class _AnySpaceRule(_Rule):
     space: Space = "factors"
 
 
-class _OfCoordinates(_Rule):
+class _CoordinateWiseRule(_Rule):
     """An update's coordinates are not there to be sorted: only its factors are."""
 
     space: Literal["factors"] = "factors"
 
 
-class Mean(_InEitherSpace):
+class Mean(_AnySpaceRule):
     """The plain mean."""
 
     rule: Literal["mean"]
 
 
-class WeightedMean(_InEitherSpace):
+class WeightedMean(_AnySpaceRule):
     """The mean by weights; with ``equal`` it is the plain mean."""
 
     rule: Literal["weighted_mean"]
     weights: Weights = "improvement"
 
 
-class CoordinateMedian(_OfCoordinates):
+class CoordinateMedian(_CoordinateWiseRule):
     """The median of each coordinate."""
 
     rule: Literal["coordinate_median"]
 
 
-class TrimmedMean(_OfCoordinates):
+class TrimmedMean(_CoordinateWiseRule):
     """The mean of each coordinate without its ``trim`` least and ``trim`` greatest values."""
 
     rule: Literal["trimmed_mean"]
@@ -73,7 +73,7 @@ class TrimmedMean(_OfCoordinates):
         return 2 * self.trim + 1
 
 
-class NormClippedMean(_InEitherSpace):
+class NormClippedMean(_AnySpaceRule):
     """The mean of updates from the parent, each scaled down to an L2 norm of at most ``max_norm``."""
 
     rule: Literal["norm_clipped_mean"]
@@ -81,7 +81,7 @@ class NormClippedMean(_InEitherSpace):
     weights: Weights = "equal"
 
 
-class Krum(_InEitherSpace):
+class Krum(_AnySpaceRule):
     """The one contribution that is nearest to its neighbours."""
 
     rule: Literal["krum"]
@@ -94,7 +94,7 @@ class Krum(_InEitherSpace):
         return 2 * self.byzantine + 3
 
 
-class MultiKrum(_InEitherSpace):
+class MultiKrum(_AnySpaceRule):
     """The mean of the ``keep`` contributions that Krum ranks best."""
 
     rule: Literal["multi_krum"]
@@ -103,7 +103,7 @@ class MultiKrum(_InEitherSpace):
     weights: Weights = "equal"
 
     @model_validator(mode="after")
-    def _keeps_no_more_than_the_honest(self) -> Self:
+    def _check_keep(self) -> Self:
         if self.keep + self.byzantine > MAX_CONTRIBUTIONS:
             raise ValueError(
                 f"keep and byzantine are together at most {MAX_CONTRIBUTIONS}, a round's most proposals"
@@ -116,7 +116,7 @@ class MultiKrum(_InEitherSpace):
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 
 
-class GeometricMedian(_InEitherSpace):
+class GeometricMedian(_AnySpaceRule):
     """The point with the least weighted sum of L2 distances, by a fixed number of Weiszfeld steps."""
 
     rule: Literal["geometric_median"]
@@ -139,13 +139,13 @@ AggregationRule = Annotated[
 ]
 
 
-class NoOuterOptimiser(Part):
+class NoOuterOptimiser(SpecModel):
     """The aggregate is the next parent."""
 
     name: Literal["none"] = "none"
 
 
-class Momentum(Part):
+class Momentum(SpecModel):
     """Stochastic gradient descent with momentum over rounds."""
 
     name: Literal["momentum"]
@@ -153,7 +153,7 @@ class Momentum(Part):
     learning_rate_millionths: Annotated[int, Field(ge=1, le=10 * MILLION)]
 
 
-class Nesterov(Part):
+class Nesterov(SpecModel):
     """As ``Momentum``, with Nesterov's look-ahead."""
 
     name: Literal["nesterov"]
@@ -164,7 +164,7 @@ class Nesterov(Part):
 OuterOptimiser = Annotated[NoOuterOptimiser | Momentum | Nesterov, Field(discriminator="name")]
 
 
-def weights_of(rule: AggregationRule) -> Weights:
+def get_weighting(rule: AggregationRule) -> Weights:
     """How ``rule`` weighs contributions; rules that know no weights count all the same."""
     match rule:
         case WeightedMean() | NormClippedMean() | MultiKrum() | GeometricMedian():

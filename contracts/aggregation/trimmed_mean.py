@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.blocks import Scratch, Wide, by_blocks
+from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 from contracts.aggregation.sorting import SORTING_BLOCK, Sorter
 
 
@@ -18,17 +18,17 @@ def trimmed_mean(adapters_N: Sequence[Tensors], trim: int) -> dict[str, FloatArr
     ascending order in float64, divided once and cast once.
 
     Raises:
-        NotFinite: a contribution or the result holds NaN or an infinity.
+        NonFiniteError: a contribution or the result holds NaN or an infinity.
     """
     count = len(adapters_N)
     trimmed = min(trim, (count - 1) // 2)
     sorter, scratch = Sorter(count), Scratch(SORTING_BLOCK)
     divisor = np.float64(count - 2 * trimmed)
 
-    def kernel(rows_N: Sequence[FloatArray]) -> Wide:
+    def kernel(rows_N: Sequence[FloatArray]) -> Float64Array:
         total = scratch.zeros(rows_N[0].size)
         for row in sorter.sort(rows_N)[trimmed : count - trimmed]:
             np.add(total, scratch.widened(row), out=total)
         return np.divide(total, divisor, out=total)
 
-    return by_blocks(adapters_N, kernel, SORTING_BLOCK)
+    return map_blocks(adapters_N, kernel, SORTING_BLOCK)

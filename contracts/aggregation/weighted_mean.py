@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.blocks import Scratch, Wide, by_blocks
+from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 
 
 def weighted_mean(
@@ -18,11 +18,11 @@ def weighted_mean(
     the additions, the division and the cast round.
 
     Raises:
-        NotFinite: the result holds NaN or an infinity.
+        NonFiniteError: the result holds NaN or an infinity.
     """
     scratch = Scratch()
 
-    def kernel(rows_N: Sequence[FloatArray]) -> Wide:
+    def kernel(rows_N: Sequence[FloatArray]) -> Float64Array:
         sum_B = scratch.zeros(rows_N[0].size)
         for row, weight in zip(rows_N, weights_N, strict=True):
             wide = scratch.widened(row)
@@ -30,4 +30,4 @@ def weighted_mean(
             np.add(sum_B, wide, out=sum_B)
         return np.divide(sum_B, total, out=sum_B)
 
-    return by_blocks(adapters_N, kernel)
+    return map_blocks(adapters_N, kernel)

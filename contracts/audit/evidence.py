@@ -44,11 +44,11 @@ index.json       how far task and log were, and the log's anchors as the hub lis
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 
 
-class _Part(BaseModel):
+class _BundleModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", from_attributes=True)
 
 
-class ListedAnchor(_Part):
+class ListedAnchor(_BundleModel):
     """An epoch of the audit log that the hub has closed; it may not be on chain yet."""
 
     first: _Count
@@ -56,7 +56,7 @@ class ListedAnchor(_Part):
     root: Digest
 
 
-class Index(_Part):
+class Index(_BundleModel):
     """What the hub says of a bundle."""
 
     format: Literal["collegium.evidence/1"] = "collegium.evidence/1"
@@ -72,7 +72,7 @@ def artifact_name(digest: str) -> str:
     return f"artifacts/{digest[2:4]}/{digest[2:]}"
 
 
-def bundle_pieces(
+def stream_bundle(
     index: Index,
     deployment: Deployment,
     audit_log: Generator[bytes],
@@ -85,16 +85,16 @@ def bundle_pieces(
         DEPLOYMENT: deployment.to_json(),
     }
     large = chain([(AUDIT_LOG, audit_log)], ((artifact_name(digest), data) for digest, data in artifacts))
-    written = _Written()
-    with zipfile.ZipFile(written, "w") as bundle:
+    buffer = _WriteBuffer()
+    with zipfile.ZipFile(buffer, "w") as bundle:
         for name, data in small.items():
             bundle.writestr(_entry(name), data)
-        for name, pieces in large:
-            with closing(pieces), bundle.open(_entry(name), "w", force_zip64=True) as file:
-                for piece in pieces:
-                    file.write(piece)
-                    yield written.take()
-    yield written.take()
+        for name, chunks in large:
+            with closing(chunks), bundle.open(_entry(name), "w", force_zip64=True) as file:
+                for chunk in chunks:
+                    file.write(chunk)
+                    yield buffer.take()
+    yield buffer.take()
 
 
 def _entry(name: str) -> zipfile.ZipInfo:
@@ -103,16 +103,16 @@ def _entry(name: str) -> zipfile.ZipInfo:
     return entry
 
 
-class _Written(io.RawIOBase):
+class _WriteBuffer(io.RawIOBase):
     """A file that cannot seek, and keeps what was written until it is taken."""
 
     def __init__(self) -> None:
-        self._pieces: list[bytes] = []
+        self._chunks: list[bytes] = []
 
     def write(self, data: Any) -> int:
-        self._pieces.append(bytes(data))
+        self._chunks.append(bytes(data))
         return len(data)
 
     def take(self) -> bytes:
-        pieces, self._pieces = self._pieces, []
-        return b"".join(pieces)
+        chunks, self._chunks = self._chunks, []
+        return b"".join(chunks)

@@ -16,7 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 
-MAX_EXACT = (1 << 53) - 1
+MAX_SAFE_INTEGER = (1 << 53) - 1
 """The largest integer that canonical JSON can write."""
 
 TamperingKind = Literal["edited", "dropped", "inserted", "reordered", "replaced", "rewritten", "unanchored"]
@@ -27,7 +27,7 @@ class ChainedRow(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    number: Annotated[int, Field(ge=1, le=MAX_EXACT)]
+    number: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
     previous_hash: Digest
     """The hash of the row before; zeros in the first row."""
     hash: Digest
@@ -72,20 +72,20 @@ def check_chain(rows: Sequence[ChainedRow], last_number: int = 0) -> tuple[Tampe
     return tuple(sorted(found, key=lambda each: (each.first, each.last)))
 
 
-def rows_are(first: int, last: int) -> str:
+def describe_rows(first: int, last: int) -> str:
     """The rows as the beginning of a sentence."""
     return f"row {first} is" if first == last else f"rows {first} to {last} are"
 
 
 def _misplaced(rows: Sequence[ChainedRow]) -> Iterator[Tampering]:
-    for number, times in Counter(row.number for row in rows).items():
-        if times > 1:
-            sentence = f"there are {times} rows {number}: all but one were inserted"
+    for number, count in Counter(row.number for row in rows).items():
+        if count > 1:
+            sentence = f"there are {count} rows {number}: all but one were inserted"
             yield Tampering("inserted", number, number, sentence)
-    for one, next_one in pairwise(rows):
-        if next_one.number < one.number:
-            sentence = f"row {next_one.number} stands behind row {one.number}"
-            yield Tampering("reordered", next_one.number, one.number, sentence)
+    for current, following in pairwise(rows):
+        if following.number < current.number:
+            sentence = f"row {following.number} stands behind row {current.number}"
+            yield Tampering("reordered", following.number, current.number, sentence)
 
 
 def _missing(rows: Sequence[ChainedRow], last_number: int) -> Iterator[Tampering]:
@@ -93,10 +93,10 @@ def _missing(rows: Sequence[ChainedRow], last_number: int) -> Iterator[Tampering
     numbers = sorted({0} | {row.number for row in rows})
     if last_number > numbers[-1]:
         numbers.append(last_number + 1)
-    for one, next_one in pairwise(numbers):
-        if next_one > one + 1:
-            first, last = one + 1, next_one - 1
-            yield Tampering("dropped", first, last, f"{rows_are(first, last)} missing")
+    for current, following in pairwise(numbers):
+        if following > current + 1:
+            first, last = current + 1, following - 1
+            yield Tampering("dropped", first, last, f"{describe_rows(first, last)} missing")
 
 
 def _edited(rows: Sequence[ChainedRow]) -> Iterator[Tampering]:

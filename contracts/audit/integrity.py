@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from contracts.audit.hash_chain import Tampering, check_chain, rows_are
+from contracts.audit.hash_chain import Tampering, check_chain, describe_rows
 from contracts.audit.log import AuditRow, epoch_root
 
 RESTORE = "restore"
@@ -37,7 +37,7 @@ class Gap:
     @property
     def reason(self) -> str:
         """The ``reason`` of that row."""
-        return f"{rows_are(self.first, self.last)} lost"
+        return f"{describe_rows(self.first, self.last)} lost"
 
     @property
     def sentence(self) -> str:
@@ -65,25 +65,25 @@ def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> 
 def check_log(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Tampering, ...]:
     """What is wrong with a log, which has to be whole but for recorded gaps, in the order it was found."""
     anchored = max((epoch.last for epoch in epochs), default=0)
-    found = [*check_chain(rows, anchored), *_not_as_anchored({row.number: row for row in rows}, epochs)]
-    owned = {("dropped", gap.first, gap.last) for gap in recorded_gaps(rows, epochs)}
-    found = [each for each in found if (each.kind, each.first, each.last) not in owned]
+    found = [*check_chain(rows, anchored), *_check_anchors({row.number: row for row in rows}, epochs)]
+    recorded = {("dropped", gap.first, gap.last) for gap in recorded_gaps(rows, epochs)}
+    found = [each for each in found if (each.kind, each.first, each.last) not in recorded]
     return tuple(sorted(found, key=lambda each: (each.first, each.last)))
 
 
-def _not_as_anchored(rows: Mapping[int, AuditRow], epochs: Sequence[AnchoredEpoch]) -> Iterator[Tampering]:
+def _check_anchors(rows: Mapping[int, AuditRow], epochs: Sequence[AnchoredEpoch]) -> Iterator[Tampering]:
     covered = 0
     for epoch in sorted(epochs, key=lambda each: (each.first, each.last)):
         if epoch.first > covered + 1:
             first, last = covered + 1, epoch.first - 1
-            yield Tampering("unanchored", first, last, f"{rows_are(first, last)} in no anchored epoch")
+            yield Tampering("unanchored", first, last, f"{describe_rows(first, last)} in no anchored epoch")
         covered = max(covered, epoch.last)
         if any(number not in rows for number in range(epoch.first, epoch.last + 1)):
             continue  # said to be missing
         root = epoch_root([rows[number] for number in range(epoch.first, epoch.last + 1)])
         if root != epoch.root:
             sentence = (
-                f"{rows_are(epoch.first, epoch.last)} not what {epoch.sender} anchored as epoch "
+                f"{describe_rows(epoch.first, epoch.last)} not what {epoch.sender} anchored as epoch "
                 f"{epoch.epoch}: their root is {root}, the chain's is {epoch.root}"
             )
             yield Tampering("rewritten", epoch.first, epoch.last, sentence)

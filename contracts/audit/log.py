@@ -12,21 +12,21 @@ from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 from pydantic_core import from_json
 
-from contracts.audit.hash_chain import MAX_EXACT, ChainedRow, next_number, next_previous_hash
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER, ChainedRow, next_number, next_previous_hash
 from contracts.audit.merkle import merkle_root
 from contracts.digests import ZERO_DIGEST, Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import Address
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 ShortText = Annotated[str, StringConstraints(min_length=1, max_length=200)]
-ExactNumber = Annotated[int, Field(ge=0, le=MAX_EXACT)]
+SafeInteger = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 AuditOutcome = Literal["done", "refused"]
 
 _MAX_LINE_BYTES = 1 << 16
 
 
-class InvalidAuditRow(ProtocolError):
+class InvalidAuditRowError(ProtocolError):
     """A line is not a row of an audit log."""
 
     code = "invalid_audit_row"
@@ -37,14 +37,14 @@ class AuditEntry(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    time_unix_s: ExactNumber
+    time_unix_s: SafeInteger
     principal: ShortText
     """Who it was: the name that the hub knows, or ``anonymous``."""
     role: ShortText
     operation: ShortText
     """The operation's id in the API's description, or the command's name."""
-    task: ExactNumber | None = None
-    round: ExactNumber | None = None
+    task: SafeInteger | None = None
+    round: SafeInteger | None = None
     node: Address | None = None
     outcome: AuditOutcome
     reason: ShortText | None = None
@@ -73,12 +73,12 @@ class AuditRow(ChainedRow, AuditEntry):
         """The row in a line of JSON.
 
         Raises:
-            InvalidAuditRow: it is no such row; the message names the field.
+            InvalidAuditRowError: it is no such row; the message names the field.
         """
         try:
             return cls.model_validate_json(line)
         except ValidationError as error:
-            raise InvalidAuditRow(first_fault(error, "the line")) from error
+            raise InvalidAuditRowError(describe_validation_error(error, "the line")) from error
 
     def leaf(self) -> bytes:
         """keccak256(keccak256(abi.encode(number, hash)))."""
@@ -86,7 +86,7 @@ class AuditRow(ChainedRow, AuditEntry):
 
 
 def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditRow]:
-    """The rows of an export. Raises InvalidAuditRow, which names the line.
+    """The rows of an export. Raises InvalidAuditRowError, which names the line.
 
     Without ``checks_fields`` rows come as they are, so that one that was edited by hand hides no other.
     """
@@ -94,7 +94,7 @@ def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditR
         try:
             yield AuditRow.parse(line) if checks_fields else AuditRow.model_construct(**from_json(line))
         except (ValueError, TypeError) as error:
-            raise InvalidAuditRow(f"line {number} is no row of an audit log: {error}") from error
+            raise InvalidAuditRowError(f"line {number} is no row of an audit log: {error}") from error
 
 
 def epoch_root(rows: Iterable[AuditRow]) -> str:

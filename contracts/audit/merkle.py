@@ -28,7 +28,7 @@ def merkle_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
     return tuple(proof)
 
 
-def proves(proof: Sequence[bytes], root: bytes, leaf: bytes) -> bool:
+def verify_proof(proof: Sequence[bytes], root: bytes, leaf: bytes) -> bool:
     """Whether ``proof`` leads from ``leaf`` to ``root``, as ``MerkleProof.verify`` says."""
     for partner in proof:
         leaf = _pair(leaf, partner)

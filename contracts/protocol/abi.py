@@ -30,13 +30,13 @@ _ADDRESS_HEX_DIGITS = 40
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
 
-class ArtifactMissing(ProtocolError):
+class MissingContractArtifactError(ProtocolError):
     """There is no compiled contract of that name."""
 
     code = "artifact_missing"
 
 
-class WrongLibraries(ProtocolError):
+class LibraryLinkError(ProtocolError):
     """Other libraries were given than the contract links to, or no address for one."""
 
     code = "wrong_libraries"
@@ -82,14 +82,14 @@ class ContractArtifact:
         """The same contract, calling the libraries at these addresses (0x text).
 
         Raises:
-            WrongLibraries: not exactly the libraries that the contract links to, or no address.
+            LibraryLinkError: not exactly the libraries that the contract links to, or no address.
         """
         needed = {reference.library for reference in self.link_references}
         if needed != libraries.keys():
-            raise WrongLibraries(f"{self.name} links to {sorted(needed)}, given were {sorted(libraries)}")
+            raise LibraryLinkError(f"{self.name} links to {sorted(needed)}, given were {sorted(libraries)}")
         for library, address in libraries.items():
             if _ADDRESS.fullmatch(address) is None:
-                raise WrongLibraries(f"{address!r} is no address for {library}")
+                raise LibraryLinkError(f"{address!r} is no address for {library}")
         bytecode = self.bytecode
         for reference in self.link_references:
             digits = libraries[reference.library].removeprefix("0x").lower()
@@ -104,13 +104,13 @@ def load(name: ContractName) -> ContractArtifact:
     """The compiled contract ``name``.
 
     Raises:
-        ArtifactMissing: no such contract.
+        MissingContractArtifactError: no such contract.
     """
     file = resources.files("contracts").joinpath("evm", "artifacts", f"{name}.json")
     try:
         parsed = json.loads(file.read_bytes())
     except FileNotFoundError as error:
-        raise ArtifactMissing(f"there is no compiled contract {name!r}") from error
+        raise MissingContractArtifactError(f"there is no compiled contract {name!r}") from error
     return ContractArtifact(
         name=parsed["contractName"],
         abi=tuple(parsed["abi"]),

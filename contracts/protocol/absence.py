@@ -11,7 +11,7 @@ class AbsenceReason(StrEnum):
     """What kept a node; the values are the codes of a node's refusals, where it says so itself."""
 
     NOT_CONNECTED = "not_connected"
-    NO_ANSWER = "no_answer"
+    NO_REPLY = "no_reply"
     NODE_FAILED = "node_failed"
     INNER_FAILED = "inner_failed"
     TOO_LATE = "too_late"
@@ -21,11 +21,11 @@ class AbsenceReason(StrEnum):
     HUB_UNAVAILABLE = "hub_unavailable"
     WRONG_KEY = "wrong_key"
     SIGNER_UNAVAILABLE = "signer_unavailable"
-    ANSWER_REFUSED = "answer_refused"
+    REPLY_REJECTED = "reply_rejected"
     REFUSED = "refused"
 
     @classmethod
-    def of_code(cls, code: str) -> "AbsenceReason":
+    def from_code(cls, code: str) -> "AbsenceReason":
         """What a node's own code says to others; REFUSED for one that is not among them."""
         try:
             return cls(code)

@@ -15,8 +15,8 @@ from eth_abi.exceptions import DecodingError
 from eth_utils.address import to_checksum_address
 from pydantic import BaseModel
 
-UNREADABLE = (DecodingError, OverflowError, ValueError, TypeError)
-"""What decoding and ``typed`` raise for bytes that are not what they should be."""
+DECODING_ERRORS = (DecodingError, OverflowError, ValueError, TypeError)
+"""What decoding and ``from_abi_value`` raise for bytes that are not what they should be."""
 
 # A checksum costs a hash, and every round names the same nodes again.
 _checksummed = lru_cache(maxsize=4096)(to_checksum_address)
@@ -30,18 +30,18 @@ def abi_type(parameter: Mapping[str, Any]) -> str:
     return f"({','.join(abi_type(part) for part in parameter['components'])}){kind.removeprefix('tuple')}"
 
 
-def signature_of(entry: Mapping[str, Any]) -> str:
+def format_signature(entry: Mapping[str, Any]) -> str:
     """The text whose hash is the selector or topic of an ABI's function, error or event."""
     return f"{entry['name']}({','.join(abi_type(each) for each in entry['inputs'])})"
 
 
-def encoded(types: Sequence[str], values: Sequence[object]) -> bytes:
+def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
     """Solidity's ``abi.encode``, of anything but text."""
     return encode(types, to_abi_value(values))
 
 
-def typed(kind: Any, value: Any) -> Any:
-    """What eth-abi decoded, as ``kind``; text is taken for an address. Raises one of ``UNREADABLE``."""
+def from_abi_value(kind: Any, value: Any) -> Any:
+    """What eth-abi decoded, as ``kind``; text is taken for an address. Raises one of ``DECODING_ERRORS``."""
     if isinstance(value, bytes):
         return "0x" + value.hex()
     if isinstance(value, str):
@@ -49,10 +49,10 @@ def typed(kind: Any, value: Any) -> Any:
     if not isinstance(value, tuple):
         return kind(value) if isinstance(kind, type) and issubclass(kind, IntEnum) else value
     if get_origin(kind) is tuple:
-        of_one = get_args(kind)[0]
-        return tuple(typed(of_one, part) for part in value)
+        item_type = get_args(kind)[0]
+        return tuple(from_abi_value(item_type, part) for part in value)
     parts = zip(field_types(kind).items(), value, strict=True)
-    return kind(**{name: typed(of_part, part) for (name, of_part), part in parts})
+    return kind(**{name: from_abi_value(field_type, part) for (name, field_type), part in parts})
 
 
 @cache

@@ -8,10 +8,10 @@ from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.messages import Address, Domain
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 
-class InvalidDeployment(ProtocolError):
+class InvalidDeploymentError(ProtocolError):
     """A deployment file does not follow the schema."""
 
     code = "invalid_deployment"
@@ -91,12 +91,14 @@ class Deployment(BaseModel):
         """The deployment in ``data`` (JSON).
 
         Raises:
-            InvalidDeployment: not JSON or not the schema; the message names the field.
+            InvalidDeploymentError: not JSON or not the schema; the message names the field.
         """
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
-            raise InvalidDeployment(f"deployment {first_fault(error, 'the file')}") from error
+            raise InvalidDeploymentError(
+                f"deployment {describe_validation_error(error, 'the file')}"
+            ) from error
 
     def to_json(self) -> bytes:
         """The deployment as indented JSON, ending with a line feed."""

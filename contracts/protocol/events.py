@@ -15,12 +15,12 @@ from eth_utils.crypto import keccak
 
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
-from contracts.protocol.codec import UNREADABLE, abi_type, signature_of, typed
+from contracts.protocol.codec import DECODING_ERRORS, abi_type, format_signature, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import Terms
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 
 # Of the council.
 
@@ -395,12 +395,12 @@ EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
 """The events of each contract."""
 
 
-def emitters(deployment: Deployment) -> list[str]:
+def emitter_addresses(deployment: Deployment) -> list[str]:
     """The addresses of the contracts that have events."""
     return [address for name, address in deployment.addresses.items() if name in EVENTS]
 
 
-class InvalidLog(ProtocolError):
+class InvalidLogError(ProtocolError):
     """A log does not have the shape of the event that its topic names."""
 
     code = "invalid_log"
@@ -410,22 +410,22 @@ class EventDecoder:
     """Decodes the logs of one deployment's contracts."""
 
     def __init__(self, deployment: Deployment) -> None:
-        self._shapes = {
-            (address.lower(), topic): shape
+        self._layouts = {
+            (address.lower(), topic): layout
             for contract, address in deployment.addresses.items()
             if contract in EVENTS
-            for topic, shape in _shapes_of(contract).items()
+            for topic, layout in _load_layouts(contract).items()
         }
 
     @property
-    def telling_topics(self) -> list[str]:
+    def state_changing_topics(self) -> list[str]:
         """First topics of all events but ``RelaySkipped``: anybody can cause those without end, and none
         changes anything.
         """
         return [
             "0x" + topic.hex()
-            for (_, topic), shape in self._shapes.items()
-            if shape.event is not RelaySkipped
+            for (_, topic), layout in self._layouts.items()
+            if layout.event is not RelaySkipped
         ]
 
     def decode(
@@ -434,18 +434,18 @@ class EventDecoder:
         """The event in a log, or None if it is not one of this module's, or not the ``only`` one wanted.
 
         Raises:
-            InvalidLog: it does not have the event's shape.
+            InvalidLogError: it does not have the event's shape.
         """
         if not topics:
             return None
-        shape = self._shapes.get((address.lower(), bytes(topics[0])))
-        if shape is None or (only is not None and shape.event is not only):
+        layout = self._layouts.get((address.lower(), bytes(topics[0])))
+        if layout is None or (only is not None and layout.event is not only):
             return None
-        return shape.decode(topics[1:], data)
+        return layout.decode(topics[1:], data)
 
 
 @dataclass(frozen=True)
-class _Shape:
+class _EventLayout:
     """One event: its dataclass, and of each parameter the ABI type and whether it is indexed."""
 
     event: type[Event]
@@ -455,24 +455,30 @@ class _Shape:
         indexed = [kind for kind, is_indexed in self.parameters if is_indexed]
         plain = [kind for kind, is_indexed in self.parameters if not is_indexed]
         if len(topics) != len(indexed):
-            raise InvalidLog(f"{self.event.__name__} has {len(indexed)} topics, the log {len(topics)}")
+            raise InvalidLogError(f"{self.event.__name__} has {len(indexed)} topics, the log {len(topics)}")
         try:
-            of_topics = (decode([kind], bytes(topic))[0] for kind, topic in zip(indexed, topics, strict=True))
-            of_data = iter(decode(plain, bytes(data)))
-            values = tuple(next(of_topics if is_indexed else of_data) for _, is_indexed in self.parameters)
-            event: Event = typed(self.event, values)
-        except UNREADABLE as error:
-            raise InvalidLog(f"a log is no {self.event.__name__}: {shown(str(error))}") from error
+            topic_values = (
+                decode([kind], bytes(topic))[0] for kind, topic in zip(indexed, topics, strict=True)
+            )
+            data_values = iter(decode(plain, bytes(data)))
+            values = tuple(
+                next(topic_values if is_indexed else data_values) for _, is_indexed in self.parameters
+            )
+            event: Event = from_abi_value(self.event, values)
+        except DECODING_ERRORS as error:
+            raise InvalidLogError(
+                f"a log is no {self.event.__name__}: {sanitize_excerpt(str(error))}"
+            ) from error
         return event
 
 
 @cache
-def _shapes_of(contract: abi.ContractName) -> Mapping[bytes, _Shape]:
+def _load_layouts(contract: abi.ContractName) -> Mapping[bytes, _EventLayout]:
     """Shape by first topic, of a contract's events."""
     entries = {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "event"}
-    shapes: dict[bytes, _Shape] = {}
+    layouts: dict[bytes, _EventLayout] = {}
     for event in EVENTS[contract]:
         entry = entries[event.__name__]
         parameters = tuple((abi_type(each), each["indexed"]) for each in entry["inputs"])
-        shapes[keccak(text=signature_of(entry))] = _Shape(event, parameters)
-    return shapes
+        layouts[keccak(text=format_signature(entry))] = _EventLayout(event, parameters)
+    return layouts

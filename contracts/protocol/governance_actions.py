@@ -12,26 +12,26 @@ from eth_abi.abi import decode
 from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
-from contracts.digests import Digest, digest_text
-from contracts.errors import InvalidMessage, ProtocolError
+from contracts.digests import Digest, format_digest
+from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.abi import ContractName
-from contracts.protocol.codec import UNREADABLE, encoded, field_types, typed
+from contracts.protocol.codec import DECODING_ERRORS, abi_encode, field_types, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Address, Domain, RoundNumber, TaskNumber, UnixSeconds
 from contracts.protocol.signatures import (
-    Member,
-    address_of,
+    StructMember,
+    derive_address,
     is_canonical,
     recover_signer,
     sign,
     struct_hash,
     typed_digest,
 )
-from contracts.protocol.terms import DAY_S, Terms, time_text
-from contracts.sanitize import first_fault
+from contracts.protocol.terms import DAY_S, Terms, format_unix_time
+from contracts.sanitize import describe_validation_error
 
 MAX_MEMBERS = 16
-LONGEST_VALIDITY_S = 30 * DAY_S
+MAX_VALIDITY_S = 30 * DAY_S
 """The contract takes no order whose expiry lies further ahead."""
 
 MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,1024}$")]
@@ -56,7 +56,7 @@ class _Call(_Frozen):
     """As in the EIP-712 type, in the order of the fields."""
 
     @abstractmethod
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         """What it does, in plain words; the first sentence can stand alone."""
 
     @classmethod
@@ -72,7 +72,7 @@ class _Call(_Frozen):
     @property
     def calldata(self) -> bytes:
         """The call that the council's contract makes."""
-        return self.selector() + encoded(self.abi_types(), self._arguments())
+        return self.selector() + abi_encode(self.abi_types(), self._arguments())
 
     def signed_values(self) -> list[object]:
         """The values of ``PARAMETERS``."""
@@ -93,7 +93,7 @@ class Admit(_Call):
     signer: Address
     group: Annotated[int, Field(ge=1, lt=1 << 64)]
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (
             f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
             "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
@@ -109,7 +109,7 @@ class Dismiss(_Call):
     kind: Literal["dismiss"] = "dismiss"
     node: Address
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (
             f"Dismiss the node {self.node}.",
             "It gets no seat in new rounds. It keeps its points and its collateral.",
@@ -126,7 +126,7 @@ class NameHelper(_Call):
     kind: Literal["name_helper"] = "name_helper"
     helper: Address
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
 
 
@@ -146,8 +146,8 @@ class CreateTask(_Call):
     def signed_values(self) -> list[object]:
         return [value for _, value in self.terms]
 
-    def sentences(self) -> tuple[str, ...]:
-        return (f"Create a task with the terms {self.terms.digest}.", *self.terms.sentences())
+    def describe(self) -> tuple[str, ...]:
+        return (f"Create a task with the terms {self.terms.digest}.", *self.terms.describe())
 
 
 class Pause(_Call):
@@ -159,7 +159,7 @@ class Pause(_Call):
     kind: Literal["pause"] = "pause"
     task: TaskNumber
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (f"Pause task {self.task}.", "An open round is aborted, and nobody is at fault for it.")
 
 
@@ -172,7 +172,7 @@ class Unpause(_Call):
     kind: Literal["unpause"] = "unpause"
     task: TaskNumber
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (f"Let the paused task {self.task} go on.",)
 
 
@@ -185,7 +185,7 @@ class Cancel(_Call):
     kind: Literal["cancel"] = "cancel"
     task: TaskNumber
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (f"Cancel task {self.task}.", "An open round is played to its end. This cannot be undone.")
 
 
@@ -199,7 +199,7 @@ class VoidRound(_Call):
     task: TaskNumber
     round: RoundNumber
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (
             f"Void the points of round {self.round} of task {self.task}.",
             "Its model and its faults stay. This cannot be undone.",
@@ -217,7 +217,7 @@ class Waive(_Call):
     round: RoundNumber
     node: Address
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         return (f"Waive the fine of the node {self.node} for round {self.round} of task {self.task}.",)
 
 
@@ -232,7 +232,7 @@ class SetMember(_Call):
     is_member: bool
     threshold: Annotated[int, Field(ge=1, le=MAX_MEMBERS)]
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
         return (f"{change} the council; from then on {self.threshold} of its members must sign an order.",)
 
@@ -252,7 +252,9 @@ def parse_call(kind: str, fields: dict[str, object]) -> GovernanceCall:
         return by_kind[kind].model_validate(fields)
     except ValidationError as error:
         names = ", ".join(name for name in by_kind[kind].model_fields if name != "kind")
-        raise InvalidGovernanceActionError(f"{first_fault(error)}; {kind} takes {names}") from error
+        raise InvalidGovernanceActionError(
+            f"{describe_validation_error(error)}; {kind} takes {names}"
+        ) from error
 
 
 def decode_call(calldata: bytes) -> GovernanceCall:
@@ -263,8 +265,10 @@ def decode_call(calldata: bytes) -> GovernanceCall:
     fields = [field for field in field_types(kind).items() if field[0] != "kind"]
     try:
         parts = zip(fields, decode(kind.abi_types(), calldata[4:]), strict=True)
-        call = kind.model_validate({name: typed(of_part, part) for (name, of_part), part in parts})
-    except UNREADABLE as error:
+        call = kind.model_validate(
+            {name: from_abi_value(field_type, part) for (name, field_type), part in parts}
+        )
+    except DECODING_ERRORS as error:
         raise InvalidGovernanceActionError(f"the call has no valid arguments for {kind.__name__}") from error
     if call.calldata != calldata:
         raise InvalidGovernanceActionError(f"the call has more bytes than {kind.__name__} takes")
@@ -289,9 +293,9 @@ class GovernanceAction(_Frozen):
         return cls(
             chain_id=deployment.chain_id,
             council=deployment.council,
-            target=_target_of(call, deployment),
+            target=_find_target(call, deployment),
             call=call,
-            salt=salt or digest_text(secrets.token_bytes(32)),
+            salt=salt or format_digest(secrets.token_bytes(32)),
             expiry_unix_s=expiry_unix_s,
         )
 
@@ -300,7 +304,7 @@ class GovernanceAction(_Frozen):
         for name, stated, expected in (
             ("chain", self.chain_id, deployment.chain_id),
             ("council", self.council, deployment.council),
-            ("target", self.target, _target_of(self.call, deployment)),
+            ("target", self.target, _find_target(self.call, deployment)),
         ):
             if stated != expected:
                 raise InvalidGovernanceActionError(
@@ -309,17 +313,17 @@ class GovernanceAction(_Frozen):
 
     def require_current(self, now_unix_s: int) -> None:
         """Raises InvalidGovernanceActionError: it has expired, or its expiry lies further ahead than the contract allows."""
-        until, now = time_text(self.expiry_unix_s), f"it is {time_text(now_unix_s)} now"
+        until, now = format_unix_time(self.expiry_unix_s), f"it is {format_unix_time(now_unix_s)} now"
         if self.expiry_unix_s < now_unix_s:
             raise InvalidGovernanceActionError(f"the order expired at {until}; {now}")
-        if self.expiry_unix_s > now_unix_s + LONGEST_VALIDITY_S:
+        if self.expiry_unix_s > now_unix_s + MAX_VALIDITY_S:
             raise InvalidGovernanceActionError(f"the order holds until {until}: more than 30 days; {now}")
 
     @property
     def digest(self) -> str:
         """The EIP-712 digest: what is signed, and the order's name everywhere."""
         hashed = struct_hash(type(self.call).__name__, self._members())
-        return digest_text(typed_digest(Domain(self.chain_id, self.council).separator, hashed))
+        return format_digest(typed_digest(Domain(self.chain_id, self.council).separator, hashed))
 
     def typed_data(self) -> dict[str, Any]:
         """What a wallet takes (``eth_signTypedData_v4``), ready for JSON."""
@@ -339,15 +343,15 @@ class GovernanceAction(_Frozen):
         }
         return {"types": types, "primaryType": name, "domain": domain, "message": message}
 
-    def sentences(self) -> tuple[str, ...]:
+    def describe(self) -> tuple[str, ...]:
         """What it does, where and until when, in plain words."""
         return (
-            *self.call.sentences(),
+            *self.call.describe(),
             f"The council {self.council} on chain {self.chain_id} orders this of the contract {self.target}.",
-            f"The order can be executed once, until {time_text(self.expiry_unix_s)}.",
+            f"The order can be executed once, until {format_unix_time(self.expiry_unix_s)}.",
         )
 
-    def _members(self) -> list[Member]:
+    def _members(self) -> list[StructMember]:
         parameters = f"{self.call.PARAMETERS},address target,bytes32 salt,uint64 expiry".split(",")
         values = [*self.call.signed_values(), self.target, self.salt, self.expiry_unix_s]
         return [
@@ -356,7 +360,7 @@ class GovernanceAction(_Frozen):
         ]
 
 
-def _target_of(call: GovernanceCall, deployment: Deployment) -> str:
+def _find_target(call: GovernanceCall, deployment: Deployment) -> str:
     if isinstance(call, CreateTask) and call.terms.has_money and call.terms.gate != deployment.treasury:
         raise InvalidGovernanceActionError(
             f"the task's gate {call.terms.gate} is not this deployment's treasury"
@@ -380,7 +384,9 @@ class GovernanceActionFile(_Frozen):
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
-            raise InvalidGovernanceActionError(f"no order file: {first_fault(error, 'the file')}") from error
+            raise InvalidGovernanceActionError(
+                f"no order file: {describe_validation_error(error, 'the file')}"
+            ) from error
 
     def to_json(self) -> bytes:
         """The file as indented JSON, ending with a line feed."""
@@ -391,19 +397,19 @@ class GovernanceActionFile(_Frozen):
         try:
             return type(self)(action=self.action, signatures=self.signatures | {member: signature})
         except ValidationError as error:
-            raise InvalidGovernanceActionError(first_fault(error)) from error
+            raise InvalidGovernanceActionError(describe_validation_error(error)) from error
 
     def signed(self, private_key: str | bytes) -> Self:
         """With the signature of this key. Raises ValueError: the key is none."""
         signature = sign(bytes.fromhex(self.action.digest[2:]), private_key)
-        return self.with_signature(address_of(private_key), signature)
+        return self.with_signature(derive_address(private_key), signature)
 
     def is_signed_by_key(self, member: str) -> bool:
         """Whether the member's own key signed. Whether a wallet did, only the chain can say."""
         digest, signature = bytes.fromhex(self.action.digest[2:]), self.signatures.get(member, "")
         try:
             return is_canonical(signature) and recover_signer(digest, signature) == member
-        except InvalidMessage:
+        except InvalidMessageError:
             return False
 
     @property
@@ -413,4 +419,4 @@ class GovernanceActionFile(_Frozen):
         types = ["address", "bytes", "bytes32", "uint64", "address[]", "bytes[]"]
         signatures = [self.signatures[signer] for signer in signers]
         values = [action.target, action.call.calldata, action.salt, action.expiry_unix_s, signers, signatures]
-        return keccak(text=f"execute({','.join(types)})")[:4] + encoded(types, values)
+        return keccak(text=f"execute({','.join(types)})")[:4] + abi_encode(types, values)

@@ -11,13 +11,13 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import NetworkName
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 HttpUrl = Annotated[str, Field(pattern=r"^https?://[^/\s:]\S*$")]
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 
 
-class InvalidInvite(ProtocolError):
+class InvalidInviteError(ProtocolError):
     """A file is no invite."""
 
     code = "invalid_invite"
@@ -41,7 +41,7 @@ class Invite(BaseModel):
         """All that is known before the hub is asked; of ``hub_ca`` the certificates only, never a key.
 
         Raises:
-            InvalidInvite: one of them is wrong.
+            InvalidInviteError: one of them is wrong.
         """
         certificates = (
             None if hub_ca is None else "".join(f"{each}\n" for each in _CERTIFICATE.findall(hub_ca))
@@ -51,17 +51,17 @@ class Invite(BaseModel):
                 network=network, secret="?", hub_url=hub_url, hub_ca=certificates, deployment=deployment
             )
         except ValidationError as error:
-            raise InvalidInvite(f"the invite's {first_fault(error)}") from None
+            raise InvalidInviteError(f"the invite's {describe_validation_error(error)}") from None
 
-    def text_with(self, secret: str) -> str:
+    def to_json_with_secret(self, secret: str) -> str:
         """The file's text."""
         return self.model_copy(update={"secret": secret}).model_dump_json(indent=2)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """The invite in a file's text. Raises InvalidInvite, which never quotes the secret."""
+        """The invite in a file's text. Raises InvalidInviteError, which never quotes the secret."""
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
-            fault = first_fault(error, "the file")
-            raise InvalidInvite(f"it is no file of `collegium enrolment invite` ({fault})") from None
+            fault = describe_validation_error(error, "the file")
+            raise InvalidInviteError(f"it is no file of `collegium enrolment invite` ({fault})") from None

@@ -20,11 +20,11 @@ from pydantic import (
     WithJsonSchema,
 )
 
-from contracts.digests import Digest, digest_text
-from contracts.errors import InvalidMessage
-from contracts.protocol.codec import encoded
+from contracts.digests import Digest, format_digest
+from contracts.errors import InvalidMessageError
+from contracts.protocol.codec import abi_encode
 from contracts.protocol.signatures import (
-    Member,
+    StructMember,
     domain_members,
     domain_separator,
     recover_signer,
@@ -32,7 +32,7 @@ from contracts.protocol.signatures import (
     struct_hash,
     typed_digest,
 )
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 SCORE_LIMIT_MICRONATS = 8_000_000
 """Scores are clipped to ±8 nats."""
@@ -87,7 +87,7 @@ class Domain:
     verifying_contract: str
 
     @property
-    def members(self) -> list[Member]:
+    def members(self) -> list[StructMember]:
         """The domain as a struct."""
         return domain_members(_NAME, _VERSION, self.chain_id, self.verifying_contract)
 
@@ -105,12 +105,12 @@ class _Message(BaseModel):
         """The message in ``fields`` (JSON-like).
 
         Raises:
-            InvalidMessage: a field is missing, unknown or out of range; the message names it.
+            InvalidMessageError: a field is missing, unknown or out of range; the message names it.
         """
         try:
             return cls.model_validate(fields)
         except ValidationError as error:
-            raise InvalidMessage(f"{cls.__name__.lower()}.{first_fault(error)}") from error
+            raise InvalidMessageError(f"{cls.__name__.lower()}.{describe_validation_error(error)}") from error
 
 
 class _SignedMessage(_Message):
@@ -134,11 +134,11 @@ class _SignedMessage(_Message):
         """Refuse a signature that ``signer`` did not make for this message in this domain.
 
         Raises:
-            InvalidMessage: malformed signature, or another signer.
+            InvalidMessageError: malformed signature, or another signer.
         """
         recovered = recover_signer(self.digest(domain), signature)
         if recovered.lower() != signer.lower():
-            raise InvalidMessage(f"the signature is not by {signer}, the signing key of {self.node}")
+            raise InvalidMessageError(f"the signature is not by {signer}, the signing key of {self.node}")
 
 
 class Approval(_SignedMessage):
@@ -279,7 +279,7 @@ class Opening(_Message):
     def seal(self, parent_digest: str) -> str:
         """keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))."""
         values = [self.node, parent_digest, self.adapter_digest, self.report_digest]
-        return digest_text(keccak(encoded(["address", "bytes32", "bytes32", "bytes32"], values)))
+        return format_digest(keccak(abi_encode(["address", "bytes32", "bytes32", "bytes32"], values)))
 
     def proposal(self, parent_digest: str) -> Proposal:
         """The proposal that this opens, in a round with that parent."""
@@ -320,10 +320,10 @@ class Reveal(_Message):
 
         EIP-712 hashes an array as the keccak256 of its elements, each encoded to 32 bytes.
         """
-        scores = keccak(encoded(["int32"] * len(self.scores_micronats), self.scores_micronats))
+        scores = keccak(abi_encode(["int32"] * len(self.scores_micronats), self.scores_micronats))
         types = ["uint64", "uint32", "bytes16", "address", "bytes32", "bytes32"]
         values = [self.task, self.round, self.context, self.node, scores, self.salt]
-        return digest_text(keccak(encoded(types, values)))
+        return format_digest(keccak(abi_encode(types, values)))
 
     def commit(self) -> Commit:
         """The commit that this reveal opens."""

@@ -7,12 +7,12 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints, Validation
 
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
 from contracts.errors import ProtocolError
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 _SiteName = Annotated[str, StringConstraints(min_length=1, max_length=100)]
 
 
-class InvalidNetworkPolicy(ProtocolError):
+class InvalidNetworkPolicyError(ProtocolError):
     """A document is no network's policy."""
 
     code = "invalid_network_policy"
@@ -33,12 +33,14 @@ class NetworkPolicy(BaseModel):
         """The document in ``data`` (JSON).
 
         Raises:
-            InvalidNetworkPolicy: not JSON or not the schema; the message names the field.
+            InvalidNetworkPolicyError: not JSON or not the schema; the message names the field.
         """
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
-            raise InvalidNetworkPolicy(f"network policy {first_fault(error, 'the document')}") from error
+            raise InvalidNetworkPolicyError(
+                f"network policy {describe_validation_error(error, 'the document')}"
+            ) from error
 
     def canonical_bytes(self) -> bytes:
         """The document as RFC 8785 canonical JSON."""

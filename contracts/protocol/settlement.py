@@ -16,8 +16,8 @@ from typing import TypeGuard
 
 from eth_utils.crypto import keccak
 
-from contracts.aggregation.spec import AggregationRule, weights_of
-from contracts.protocol.codec import encoded
+from contracts.aggregation.spec import AggregationRule, get_weighting
+from contracts.protocol.codec import abi_encode
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.phase import Phase
 
@@ -96,25 +96,25 @@ _Scores = Mapping[str, int | None]
 """One proposal's scores by judge, for every drawn judge; None if the judge did not reveal."""
 
 
-def ascending(nodes: Iterable[str]) -> tuple[str, ...]:
+def sort_addresses(nodes: Iterable[str]) -> tuple[str, ...]:
     """Nodes in the order of their addresses."""
     return tuple(sorted(nodes, key=lambda node: int(node, 16)))
 
 
-def is_majority(answered: int, asked: int) -> bool:
+def is_majority(responded: int, expected: int) -> bool:
     """Whether more than half answered."""
-    return 2 * answered > asked
+    return 2 * responded > expected
 
 
 # Request and draw
 
 
-def seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...]:
+def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...]:
     """One node per group, of the eligible nodes with their groups: sisters take the seat in turn."""
-    sisters: dict[int, list[str]] = {}
-    for node in ascending(groups):
-        sisters.setdefault(groups[node], []).append(node)
-    return ascending(nodes[round_number % len(nodes)] for nodes in sisters.values())
+    nodes_by_group: dict[int, list[str]] = {}
+    for node in sort_addresses(groups):
+        nodes_by_group.setdefault(groups[node], []).append(node)
+    return sort_addresses(nodes[round_number % len(nodes)] for nodes in nodes_by_group.values())
 
 
 def draw(
@@ -124,9 +124,9 @@ def draw(
 
     The seats are shuffled once. The first propose, those below zero last of all. The others vote first.
     """
-    order = list(ascending(seated))
+    order = list(sort_addresses(seated))
     for i in range(len(order)):
-        j = i + int.from_bytes(keccak(encoded(["bytes32", "uint256"], [seed, i]))) % (len(order) - i)
+        j = i + int.from_bytes(keccak(abi_encode(["bytes32", "uint256"], [seed, i]))) % (len(order) - i)
         order[i], order[j] = order[j], order[i]
     chosen = sorted(order, key=lambda node: balances.get(node, 0) < 0)[:proposers]
     others = [node for node in order if node not in chosen]
@@ -156,7 +156,7 @@ def training_context(
 
 def committing_context(training: str, opened: Mapping[str, str]) -> str:
     """The context of Committing and Revealing; ``opened`` has the adapters' digests by node."""
-    nodes = ascending(opened)
+    nodes = sort_addresses(opened)
     return _context(
         ["bytes16", "address[]", "bytes32[]"], [training, nodes, [opened[node] for node in nodes]]
     )
@@ -171,7 +171,7 @@ def attesting_context(committing: str, tallies: Sequence[ProposalTally]) -> str:
 
 
 def _context(types: list[str], values: list[object]) -> str:
-    return "0x" + keccak(encoded(types, values))[:16].hex()
+    return "0x" + keccak(abi_encode(types, values))[:16].hex()
 
 
 # Tally
@@ -226,7 +226,7 @@ def _scores_by_proposal(
         node: {
             voter: reveals[voter][index] if voter in reveals else None for voter in voters if voter != node
         }
-        for index, node in enumerate(ascending(opened))
+        for index, node in enumerate(sort_addresses(opened))
     }
 
 
@@ -283,12 +283,12 @@ def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule)
     Equal, or in proportion to the positive effect where the rule says so; none positive: equal.
     """
     positive = tuple(max(0, each) for each in effects_micronats)
-    if weights_of(rule) == "equal" or not any(positive):
+    if get_weighting(rule) == "equal" or not any(positive):
         return tuple(1 for _ in effects_micronats)
     return positive
 
 
-def outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
+def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
     """Decide how Attesting ends.
 
     Args:
@@ -346,7 +346,7 @@ class Votes:
         return effect(score if judge == node else given for judge, given in scores.items())
 
 
-def points(votes: Votes) -> dict[str, int]:
+def compute_points(votes: Votes) -> dict[str, int]:
     """Return the units that a Final round credits to each drawn node.
 
     The positive ones add up to at most ``ROUND_POINTS``. Only a refused proposal loses points.
@@ -417,7 +417,7 @@ def _voter_share(votes: Votes, voter: str) -> int:
     return full_share * agreed * ranked_right // (len(judged) * total)
 
 
-def faults(
+def find_faults(
     *,
     last_phase: Phase,
     proposers: Collection[str],
@@ -434,36 +434,36 @@ def faults(
     a pause or an expiry aborts has no faults, and this is not asked.
     """
     found: dict[str, Fault] = {}
-    for phase, asked, answered, fault in (
+    for phase, expected, responded, fault in (
         (Phase.TRAINING, proposers, sealed, Fault.SILENT),
         (Phase.OPENING, sealed, opened, Fault.SILENT),
         (Phase.COMMITTING, voters, committed, Fault.SILENT),
         (Phase.REVEALING, committed, revealed, Fault.UNREVEALED),
     ):
-        if phase <= last_phase and is_majority(len(answered), len(asked)):
-            found |= {node: fault for node in asked if node not in answered}
+        if phase <= last_phase and is_majority(len(responded), len(expected)):
+            found |= {node: fault for node in expected if node not in responded}
     return found | {each.node: Fault.BROKEN for each in tallies if each.standing is Standing.BROKEN}
 
 
-def results(earned: Mapping[str, int], owed: Mapping[str, Fault]) -> tuple[Result, ...]:
+def build_results(earned: Mapping[str, int], faults: Mapping[str, Fault]) -> tuple[Result, ...]:
     """Points and faults as the chain states them: only of nodes that have either."""
-    nodes = ascending({*owed, *(node for node, units in earned.items() if units)})
-    return tuple(Result(node, earned.get(node, 0), owed.get(node, Fault.NONE)) for node in nodes)
+    nodes = sort_addresses({*faults, *(node for node, units in earned.items() if units)})
+    return tuple(Result(node, earned.get(node, 0), faults.get(node, Fault.NONE)) for node in nodes)
 
 
 # Money, in base units of the treasury's token
 
 
-def fine(fault: Fault, collateral: int, held: int) -> int:
+def compute_fine(fault: Fault, collateral: int, held: int) -> int:
     """What a fault costs a node that has ``held`` left of the full ``collateral``."""
     return min(held, collateral * FINE_BPS[fault] // BASIS_POINTS)
 
 
-def payout(funded: int, rounds: int, balance: int) -> int:
+def compute_payout(funded: int, rounds: int, balance: int) -> int:
     """What a group's points of a task are worth."""
     return funded * max(0, balance) // (rounds * ROUND_POINTS)
 
 
-def refund(funded: int, rounds: int, earned: int, part: int) -> int:
+def compute_refund(funded: int, rounds: int, earned: int, part: int) -> int:
     """What a funder of ``part`` gets back; ``earned`` is the sum of the balances above 0."""
-    return (funded - payout(funded, rounds, earned)) * part // funded if funded else 0
+    return (funded - compute_payout(funded, rounds, earned)) * part // funded if funded else 0

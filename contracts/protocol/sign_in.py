@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.signatures import personal_digest, recover_signer, sign
 
-LONGEST_CHALLENGE_S = 600
+MAX_CHALLENGE_S = 600
 _NONCE = re.compile(r"[A-Za-z0-9]{16,64}")
 
 
@@ -32,14 +32,14 @@ class SignIn:
 
     def __post_init__(self) -> None:
         if _NONCE.fullmatch(self.nonce) is None:
-            raise InvalidMessage("a sign-in's nonce has 16 to 64 letters and digits")
-        if not 0 < self.expires_unix_s - self.issued_unix_s <= LONGEST_CHALLENGE_S:
-            raise InvalidMessage(f"a sign-in lasts at most {LONGEST_CHALLENGE_S} s")
+            raise InvalidMessageError("a sign-in's nonce has 16 to 64 letters and digits")
+        if not 0 < self.expires_unix_s - self.issued_unix_s <= MAX_CHALLENGE_S:
+            raise InvalidMessageError(f"a sign-in lasts at most {MAX_CHALLENGE_S} s")
 
     @property
     def domain(self) -> str:
         """The hub's host, with its port where it is not the usual one."""
-        return domain_of(self.url)
+        return parse_domain(self.url)
 
     @property
     def text(self) -> str:
@@ -48,7 +48,7 @@ class SignIn:
             f"{self.domain} wants you to sign in with your Ethereum account:\n"
             f"{self.signer}\n\n"
             f"Operate the node {self.node} of the Collegium registry {self.registry}.\n\n"
-            f"URI: {origin_of(self.url)}\n"
+            f"URI: {parse_origin(self.url)}\n"
             "Version: 1\n"
             f"Chain ID: {self.chain_id}\n"
             f"Nonce: {self.nonce}\n"
@@ -65,19 +65,19 @@ class SignIn:
         """What a key signs, and what a contract wallet is asked about."""
         return personal_digest(self.text)
 
-    def signer_of(self, signature: str) -> str:
-        """Who signed this text. Raises InvalidMessage."""
+    def recover_signer(self, signature: str) -> str:
+        """Who signed this text. Raises InvalidMessageError."""
         return recover_signer(self.digest, signature)
 
 
-def domain_of(url: str) -> str:
+def parse_domain(url: str) -> str:
     """Host and port of a URL, lower case."""
     return urlsplit(url).netloc.rpartition("@")[2].lower()
 
 
-def origin_of(url: str) -> str:
+def parse_origin(url: str) -> str:
     """Scheme, host and port of a URL."""
-    return f"{urlsplit(url).scheme.lower()}://{domain_of(url)}"
+    return f"{urlsplit(url).scheme.lower()}://{parse_domain(url)}"
 
 
 def _time(unix_s: int) -> str:

@@ -15,14 +15,14 @@ from eth_keys.exceptions import BadSignature
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 
-_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
+_CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 """Of the curve's group: private keys lie below."""
 _V_OFFSET = 27
 _SIGNATURE_BYTES = 65
 
-Member = tuple[str, str, object]
+StructMember = tuple[str, str, object]
 """Of a struct: Solidity's type and name, and the value; digests and contexts are 0x text."""
 
 
@@ -32,7 +32,7 @@ def domain_separator(name: str, version: str, chain_id: int, verifying_contract:
     return struct_hash("EIP712Domain", domain_members(name, version, chain_id, verifying_contract))
 
 
-def domain_members(name: str, version: str, chain_id: int, verifying_contract: str) -> list[Member]:
+def domain_members(name: str, version: str, chain_id: int, verifying_contract: str) -> list[StructMember]:
     """An EIP-712 domain as a struct."""
     return [
         ("string", "name", name),
@@ -42,7 +42,7 @@ def domain_members(name: str, version: str, chain_id: int, verifying_contract: s
     ]
 
 
-def struct_hash(struct: str, members: Sequence[Member]) -> bytes:
+def struct_hash(struct: str, members: Sequence[StructMember]) -> bytes:
     """EIP-712's ``hashStruct`` of a struct of numbers, addresses, text and bytes of fixed length."""
     types = ["bytes32"]
     values: list[object] = [type_hash(struct, tuple((kind, name) for kind, name, _ in members))]
@@ -66,12 +66,12 @@ def personal_digest(text: str) -> bytes:
 
 def new_private_key() -> str:
     """A key that nobody has, 0x text."""
-    while not 0 < int.from_bytes(secret := token_bytes(32)) < _ORDER:
+    while not 0 < int.from_bytes(secret := token_bytes(32)) < _CURVE_ORDER:
         continue
     return "0x" + secret.hex()
 
 
-def address_of(private_key: str | bytes) -> str:
+def derive_address(private_key: str | bytes) -> str:
     """The account of a private key. Raises ValueError: it is none; the message does not tell it."""
     return str(_key(private_key).public_key.to_checksum_address())
 
@@ -86,19 +86,19 @@ def recover_signer(digest: bytes, signature: str) -> str:
     """The address of the account that signed a digest.
 
     Raises:
-        InvalidMessage: the signature is not one that any account could have made.
+        InvalidMessageError: the signature is not one that any account could have made.
     """
     try:
         data = bytes.fromhex(signature.removeprefix("0x"))
         if len(data) != _SIGNATURE_BYTES:
-            raise InvalidMessage(f"the signature cannot be read: it has {len(data)} bytes")
+            raise InvalidMessageError(f"the signature cannot be read: it has {len(data)} bytes")
         # Some wallets count v from 0.
         v = data[-1] - _V_OFFSET if data[-1] >= _V_OFFSET else data[-1]
         recovered = Signature(data[:-1] + bytes([v])).recover_public_key_from_msg_hash(digest)
     except (BadSignature, ValidationError, ValueError) as error:
-        if isinstance(error, InvalidMessage):
+        if isinstance(error, InvalidMessageError):
             raise
-        raise InvalidMessage(f"the signature cannot be read: {error}") from error
+        raise InvalidMessageError(f"the signature cannot be read: {error}") from error
     return str(recovered.to_checksum_address())
 
 
@@ -106,13 +106,15 @@ def is_canonical(signature: str) -> bool:
     """Whether a key's signature has the one form that contracts take; anybody can make its other forms."""
     data = bytes.fromhex(signature.removeprefix("0x"))
     return (
-        len(data) == _SIGNATURE_BYTES and data[-1] >= _V_OFFSET and int.from_bytes(data[32:64]) <= _ORDER // 2
+        len(data) == _SIGNATURE_BYTES
+        and data[-1] >= _V_OFFSET
+        and int.from_bytes(data[32:64]) <= _CURVE_ORDER // 2
     )
 
 
 def _key(private_key: str | bytes) -> PrivateKey:
     data = bytes.fromhex(private_key.removeprefix("0x")) if isinstance(private_key, str) else private_key
-    if len(data) != 32 or not 0 < int.from_bytes(data) < _ORDER:
+    if len(data) != 32 or not 0 < int.from_bytes(data) < _CURVE_ORDER:
         raise ValueError("not a private key")
     return PrivateKey(data)
 

@@ -7,18 +7,18 @@ from typing import Annotated, ClassVar, Self
 from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, ValidationInfo, field_validator
 
-from contracts.digests import ZERO_DIGEST, Digest, digest_text
+from contracts.digests import ZERO_DIGEST, Digest, format_digest
 from contracts.errors import ProtocolError
-from contracts.protocol.codec import encoded
+from contracts.protocol.codec import abi_encode
 from contracts.protocol.messages import MAX_PROPOSERS, ZERO_ADDRESS, Address
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 
 DAY_S = 86_400
 MAX_ROUNDS = 1_000
 MAX_VOTERS = 64
 MAX_SEATS = 256
-LATEST_START_S = 90 * DAY_S
-IDLE_S = 30 * DAY_S
+MAX_START_DELAY_S = 90 * DAY_S
+MAX_IDLE_S = 30 * DAY_S
 """A task that plays no round for so long, and for the longest round beyond it, can be ended by anyone."""
 TIMED_TERMS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
 """None of them may be shorter than a deployment's shortest phase."""
@@ -45,13 +45,13 @@ DEFAULT_TERMS: dict[str, object] = {
 """What ``collegium task create`` takes where nothing else is said."""
 
 
-def terms_in_words(pairs: Iterable[str]) -> dict[str, object]:
+def parse_term_assignments(pairs: Iterable[str]) -> dict[str, object]:
     """Terms that a person gave as NAME=VALUE; ``Terms.parse`` says which are wrong."""
     parts = (pair.partition("=") for pair in pairs)
     return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
 
 
-class InvalidTerms(ProtocolError):
+class InvalidTermsError(ProtocolError):
     """The chain would not create a task with these terms."""
 
     code = "invalid_terms"
@@ -101,25 +101,29 @@ class Terms(BaseModel):
 
     @classmethod
     def parse(cls, fields: object) -> Self:
-        """The terms in ``fields`` (JSON-like). Raises InvalidTerms, which names the field and its bound."""
+        """The terms in ``fields`` (JSON-like). Raises InvalidTermsError, which names the field and its bound."""
         try:
             return cls.model_validate(fields)
         except ValidationError as error:
-            raise InvalidTerms(f"terms.{first_fault(error)}") from error
+            raise InvalidTermsError(f"terms.{describe_validation_error(error)}") from error
 
     def require_creatable(self, *, min_phase_s: int, now_unix_s: int) -> None:
-        """Check the bounds that depend on the deployment and the time. Raises InvalidTerms."""
+        """Check the bounds that depend on the deployment and the time. Raises InvalidTermsError."""
         for name in TIMED_TERMS:
             if getattr(self, name) < min_phase_s:
-                raise InvalidTerms(f"terms.{name}: these contracts ask for at least {min_phase_s} seconds")
-        if self.not_before_unix_s > now_unix_s + LATEST_START_S:
-            raise InvalidTerms(f"terms.not_before_unix_s: at most {duration_text(LATEST_START_S)} from now")
+                raise InvalidTermsError(
+                    f"terms.{name}: these contracts ask for at least {min_phase_s} seconds"
+                )
+        if self.not_before_unix_s > now_unix_s + MAX_START_DELAY_S:
+            raise InvalidTermsError(
+                f"terms.not_before_unix_s: at most {format_duration(MAX_START_DELAY_S)} from now"
+            )
 
     @property
     def digest(self) -> str:
         """What an approval signs: ``keccak256(abi.encode(terms))``."""
         types = [member.split()[0] for member in self.STRUCT.split(",")]
-        return digest_text(keccak(encoded(types, [value for _, value in self])))
+        return format_digest(keccak(abi_encode(types, [value for _, value in self])))
 
     @property
     def has_money(self) -> bool:
@@ -131,10 +135,12 @@ class Terms(BaseModel):
         """All phases to their deadlines: the draw may take as long as Training, Opening as Revealing."""
         return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
 
-    def sentences(self, collateral: str | None = None) -> tuple[str, ...]:
+    def describe(self, collateral: str | None = None) -> tuple[str, ...]:
         """Every field in ten plain sentences; ``collateral`` is the treasury's, with its unit, if known."""
-        start = f", and not before {time_text(self.not_before_unix_s)}" if self.not_before_unix_s else ""
-        notice = f"waits {duration_text(self.notice_s)}" if self.notice_s else "does not wait"
+        start = (
+            f", and not before {format_unix_time(self.not_before_unix_s)}" if self.not_before_unix_s else ""
+        )
+        notice = f"waits {format_duration(self.notice_s)}" if self.notice_s else "does not wait"
         tolerance = f"{self.tolerance_micronats / 1e6:.6f}".rstrip("0").rstrip(".")
         if self.has_money:
             cost = "cost 1 %, 5 % and 20 % of the collateral"
@@ -150,21 +156,21 @@ class Terms(BaseModel):
             money = "There is no money in this task: nobody pays, is paid or is fined."
         return (
             f"The task trains by the spec {self.spec_digest}, from the adapter {self.initial_adapter_digest}, for "
-            f"{_counted(self.rounds, 'round')}; an aborted round is played again.",
+            f"{_pluralize(self.rounds, 'round')}; an aborted round is played again.",
             "Networks of one owner share one seat and take turns in it; a round begins only with at least "
             f"{self.min_seats} seats{start}.",
             f"Each round draws up to {self.proposers} seats to propose an adapter and up to {self.voters} "
             "to vote; a seat whose points are below zero proposes only if others are lacking.",
-            f"There is at most {duration_text(self.training_s)} to train, {duration_text(self.committing_s)} "
-            f"to score, {duration_text(self.revealing_s)} each to open a proposal and to reveal a vote, and "
-            f"{duration_text(self.attesting_s)} to attest the result.",
+            f"There is at most {format_duration(self.training_s)} to train, {format_duration(self.committing_s)} "
+            f"to score, {format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
+            f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
             f"that it harms by no more than {tolerance} nats per token.",
             "A final round has 1,000 points, 600 for proposers by their margin above that limit and 400 for "
             "voters whose scores agree with the others'; only a refused adapter costs points.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing answer counts "
             "only when most of those asked did answer.",
-            f"The council can pause or cancel the task, and has {duration_text(self.appeal_s)} after a round "
+            f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} after a round "
             f"to void its points{waive}.",
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
@@ -173,22 +179,22 @@ class Terms(BaseModel):
         )
 
 
-def duration_text(seconds: int) -> str:
+def format_duration(seconds: int) -> str:
     """A duration for people, exactly: ``1 hour 30 minutes``."""
     parts = []
     for unit, size_s in (("day", DAY_S), ("hour", 3_600), ("minute", 60), ("second", 1)):
         count, seconds = divmod(seconds, size_s)
         if count:
-            parts.append(_counted(count, unit))
+            parts.append(_pluralize(count, unit))
     return " ".join(parts) or "0 seconds"
 
 
-def time_text(unix_s: int) -> str:
+def format_unix_time(unix_s: int) -> str:
     """A time for people, exactly."""
     if unix_s >= _YEAR_10000_UNIX_S:
         return f"unix time {unix_s}"
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def _counted(count: int, noun: str) -> str:
+def _pluralize(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"

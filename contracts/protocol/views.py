@@ -15,20 +15,20 @@ from eth_utils.crypto import keccak
 
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
-from contracts.protocol.codec import UNREADABLE, abi_type, encoded, signature_of, typed
+from contracts.protocol.codec import DECODING_ERRORS, abi_encode, abi_type, format_signature, from_abi_value
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Result, Standing
 from contracts.protocol.terms import Terms
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 
 _T = TypeVar("_T")
-MAX_ANSWER_BYTES = 128 << 10
+MAX_VIEW_RESULT_BYTES = 128 << 10
 """A round of 16 proposers, 64 voters and 256 seats takes about 80 KiB. Not more: a lying answer may point to
 the same array many times, so that what it decodes to grows with the square of its length."""
 
 
-class InvalidView(ProtocolError):
+class InvalidViewError(ProtocolError):
     """A view cannot be read: the answer is none to the call, or the deployment lacks the contract."""
 
     code = "invalid_view"
@@ -150,7 +150,7 @@ class SeedView:
 
 
 class Views:
-    """The views of one deployment. Every method raises InvalidView, and whatever ``eth_call`` raises."""
+    """The views of one deployment. Every method raises InvalidViewError, and whatever ``eth_call`` raises."""
 
     def __init__(self, deployment: Deployment, eth_call: Callable[[str, bytes], bytes]) -> None:
         """``eth_call`` takes a contract's address and calldata, and returns the answer's bytes."""
@@ -172,28 +172,28 @@ class Views:
     def read(self, kind: type[_T], contract: abi.ContractName, function: str, *arguments: object) -> _T:
         """Any view, as ``kind``: ``read(int, "Rounds", "pointsOf", task, group)``."""
         if contract not in self._addresses:
-            raise InvalidView(f"this deployment has no {contract}")
-        answer = self._eth_call(self._addresses[contract], calldata(contract, function, *arguments))
-        return decoded(kind, contract, function, answer)
+            raise InvalidViewError(f"this deployment has no {contract}")
+        data = self._eth_call(self._addresses[contract], calldata(contract, function, *arguments))
+        return decode_result(kind, contract, function, data)
 
 
 def calldata(contract: abi.ContractName, function: str, *arguments: object) -> bytes:
     """The call of any function, view or not; a message or the terms stand for their struct."""
     selector, inputs, _ = _functions(contract)[function]
-    return selector + encoded(inputs, arguments)
+    return selector + abi_encode(inputs, arguments)
 
 
-def decoded(kind: type[_T], contract: abi.ContractName, function: str, answer: bytes) -> _T:
-    """A function's answer as ``kind``: a dataclass, a number, 0x text, or a tuple. Raises InvalidView."""
+def decode_result(kind: type[_T], contract: abi.ContractName, function: str, data: bytes) -> _T:
+    """A function's answer as ``kind``: a dataclass, a number, 0x text, or a tuple. Raises InvalidViewError."""
     what = f"the answer of {contract}.{function}"
-    if len(answer) > MAX_ANSWER_BYTES:
-        raise InvalidView(f"{what} has more than {MAX_ANSWER_BYTES} bytes")
+    if len(data) > MAX_VIEW_RESULT_BYTES:
+        raise InvalidViewError(f"{what} has more than {MAX_VIEW_RESULT_BYTES} bytes")
     _, _, outputs = _functions(contract)[function]
     try:
-        values = decode(outputs, answer)
-        result: _T = typed(kind, values[0] if len(outputs) == 1 else values)
-    except UNREADABLE as error:
-        raise InvalidView(f"{what} cannot be read: {shown(str(error))}") from error
+        values = decode(outputs, data)
+        result: _T = from_abi_value(kind, values[0] if len(outputs) == 1 else values)
+    except DECODING_ERRORS as error:
+        raise InvalidViewError(f"{what} cannot be read: {sanitize_excerpt(str(error))}") from error
     return result
 
 
@@ -202,7 +202,7 @@ def _functions(contract: abi.ContractName) -> Mapping[str, tuple[bytes, list[str
     """Selector, types of the inputs and of the outputs, by name."""
     return {
         entry["name"]: (
-            keccak(text=signature_of(entry))[:4],
+            keccak(text=format_signature(entry))[:4],
             [abi_type(each) for each in entry["inputs"]],
             [abi_type(each) for each in entry["outputs"]],
         )

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest
-from contracts.part import Part
+from contracts.part import SpecModel
 
 Precision = Literal["float32", "bfloat16", "nf4"]
 """What the weights are held in; ``nf4`` is the 4-bit NormalFloat of QLoRA (arXiv:2305.14314)."""
@@ -14,7 +14,7 @@ Precision = Literal["float32", "bfloat16", "nf4"]
 _HUB_NAME = r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,95}"
 
 
-class HubSource(Part):
+class HubSource(SpecModel):
     """A repository of the Hugging Face hub at one commit."""
 
     kind: Literal["hub"]
@@ -25,7 +25,7 @@ class HubSource(Part):
         return f"hub:{self.name}@{self.revision}"
 
 
-class PackageSource(Part):
+class PackageSource(SpecModel):
     """A Python package that carries a model, as a folder of transformers or in one GGUF file."""
 
     kind: Literal["package"]
@@ -35,7 +35,7 @@ class PackageSource(Part):
         return f"package:{self.name}"
 
 
-class FolderSource(Part):
+class FolderSource(SpecModel):
     """A folder that every party has of its own; ``name`` is what they call it, and no path."""
 
     kind: Literal["folder"]
@@ -72,7 +72,7 @@ def parse_source(text: str) -> HubSource | PackageSource | FolderSource:
     )
 
 
-class BaseModelSpec(Part):
+class BaseModelSpec(SpecModel):
     """The base model.
 
     ``digest`` covers all that decides what it computes: weights, configuration, tokenizer and chat template

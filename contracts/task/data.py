@@ -4,12 +4,12 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
-from contracts.part import Part
+from contracts.part import SpecModel
 
-Words = Annotated[str, StringConstraints(min_length=1, max_length=200)]
+ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 
 
-class _Data(Part):
+class _Data(SpecModel):
     """What every kind of data has.
 
     ``template``: ``model`` puts the record into the base model's own chat template; ``plain`` puts its texts
@@ -37,7 +37,7 @@ class ChatData(_Data):
     """
 
     kind: Literal["chat"]
-    strata: Annotated[tuple[Words, ...], Field(min_length=2, max_length=1000)] | None = None
+    strata: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
 
 
 class ChoicesData(_Data):
@@ -49,32 +49,32 @@ class ChoicesData(_Data):
 
     kind: Literal["choices"]
     prompt: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] = "{text}"
-    labels: Annotated[tuple[Words, ...], Field(min_length=2, max_length=1000)]
-    label_words: dict[Words, Words] | None = None
+    labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)]
+    label_words: dict[ShortName, ShortName] | None = None
 
     @property
-    def answers(self) -> tuple[str, ...]:
+    def completions(self) -> tuple[str, ...]:
         """The words that the model answers with, in the order of the labels."""
         label_words = self.label_words or {}
         return tuple(label_words.get(label, label) for label in self.labels)
 
     @field_validator("prompt")
     @classmethod
-    def _has_one_place(cls, prompt: str) -> str:
+    def _check_placeholder(cls, prompt: str) -> str:
         if prompt.count("{text}") != 1:
             raise ValueError("the prompt holds {text} exactly once")
         return prompt
 
     @field_validator("labels")
     @classmethod
-    def _are_unique(cls, labels: tuple[str, ...]) -> tuple[str, ...]:
+    def _check_unique(cls, labels: tuple[str, ...]) -> tuple[str, ...]:
         if len(set(labels)) != len(labels):
             raise ValueError("each label appears once")
         return labels
 
     @field_validator("label_words")
     @classmethod
-    def _fits_the_labels(
+    def _check_label_words(
         cls, label_words: dict[str, str] | None, info: ValidationInfo
     ) -> dict[str, str] | None:
         if label_words is None or (labels := info.data.get("labels")) is None:
@@ -89,6 +89,6 @@ class ChoicesData(_Data):
 Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]
 
 
-def strata_of(data: ChatData | ChoicesData) -> tuple[str, ...]:
+def get_strata(data: ChatData | ChoicesData) -> tuple[str, ...]:
     """The names of the strata, in the order in which their figures travel."""
     return data.labels if isinstance(data, ChoicesData) else data.strata or ("all",)

@@ -4,13 +4,13 @@ from typing import Annotated
 
 from pydantic import StringConstraints
 
-from contracts.part import Part
+from contracts.part import SpecModel
 from contracts.task.data import ChatData, ChoicesData
 
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 
 
-class ExampleRecord(Part):
+class ExampleRecord(SpecModel):
     """A record's text or question, and its answer: for choices a label. All networks read it."""
 
     text: _Text
@@ -22,8 +22,11 @@ def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[
 
     What the base model's chat template puts around them is left out: only its tokenizer knows that.
     """
-    question, answer = example.text, example.completion
+    prompt, completion = example.text, example.completion
     if isinstance(data, ChoicesData):
-        question, answer = data.prompt.replace("{text}", question), data.answers[data.labels.index(answer)]
+        prompt, completion = (
+            data.prompt.replace("{text}", prompt),
+            data.completions[data.labels.index(completion)],
+        )
     system = [] if data.system is None else [(data.system, False)]
-    return [*system, (question, False), (answer, True)]
+    return [*system, (prompt, False), (completion, True)]

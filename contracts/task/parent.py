@@ -13,8 +13,8 @@ from pathlib import Path
 import numpy as np
 
 from contracts.adapter.adapter_file import FileTensors
-from contracts.adapter.manifest import MOMENTUM_PREFIX, Buffer, Manifest, Named, Tensors, adapter_digest
-from contracts.aggregation import Contribution, aggregate_in_turn
+from contracts.adapter.manifest import MOMENTUM_PREFIX, Buffer, Manifest, NamedTensor, Tensors, adapter_digest
+from contracts.aggregation import Contribution, iter_aggregate
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.spec import NoOuterOptimiser
 from contracts.task import TaskSpec
@@ -34,7 +34,7 @@ def read_parent(spec: TaskSpec, digest: str, data: Buffer) -> Parent:
     """The parent with ``digest`` from its artifact's bytes.
 
     Raises:
-        InvalidAdapter: the bytes have another digest, or are not a parent of the task: with an outer
+        InvalidAdapterError: the bytes have another digest, or are not a parent of the task: with an outer
             optimiser, every one but the first has momentum, and no other ever has.
     """
     return _parent(digest, data, _manifest(spec, digest).decode(data, digest=digest))
@@ -44,8 +44,8 @@ def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
     """The same from a file that is known to have the digest; its tensors stay there. Errors as above."""
     tensors = FileTensors(_manifest(spec, digest), path)
     names = [tensor.name for tensor in spec.manifest.tensors]
-    momentum = tensors.part(names, MOMENTUM_PREFIX) if len(tensors) > len(names) else None
-    return Parent(digest, tensors.data, tensors.part(names), momentum)
+    momentum = tensors.subset(names, MOMENTUM_PREFIX) if len(tensors) > len(names) else None
+    return Parent(digest, tensors.data, tensors.subset(names), momentum)
 
 
 def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Parent:
@@ -53,17 +53,19 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
 
     Raises:
         ValueError: there is no contribution.
-        InvalidAdapter: the result is not finite.
+        InvalidAdapterError: the result is not finite.
     """
     tensors = dict(next_tensors(spec, parent, contributions))
     data = spec.parent_manifest.encode(tensors)
     return _parent(adapter_digest(data), data, tensors)
 
 
-def next_tensors(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Iterator[Named]:
+def next_tensors(
+    spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]
+) -> Iterator[NamedTensor]:
     """The tensors of ``next_parent``'s file one after the other, in no order. Errors as there."""
     optimiser = spec.outer_optimiser
-    for name, tensor in aggregate_in_turn(spec.aggregation, contributions, parent=parent.adapter):
+    for name, tensor in iter_aggregate(spec.aggregation, contributions, parent=parent.adapter):
         if isinstance(optimiser, NoOuterOptimiser):
             yield name, tensor
             continue
@@ -74,11 +76,11 @@ def next_tensors(spec: TaskSpec, parent: Parent, contributions: Sequence[Contrib
         yield MOMENTUM_PREFIX + name, momentum[name]
 
 
-def adapter_of(spec: TaskSpec, data: Buffer) -> Tensors:
+def extract_adapter(spec: TaskSpec, data: Buffer) -> Tensors:
     """The adapter in an artifact of the task, be it a proposal or a parent with momentum.
 
     Raises:
-        InvalidAdapter: it is neither.
+        InvalidAdapterError: it is neither.
     """
     has_momentum = len(data) == spec.parent_manifest.file_bytes
     manifest = spec.parent_manifest if has_momentum else spec.manifest

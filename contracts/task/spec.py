@@ -13,12 +13,12 @@ import rfc8785
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
 
 from contracts.adapter.manifest import MOMENTUM_PREFIX, Manifest
-from contracts.aggregation.factors import require_foldable
+from contracts.aggregation.factors import validate_lora_shapes
 from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterOptimiser
 from contracts.digests import Digest, sha256_digest
-from contracts.errors import InvalidTaskSpec
-from contracts.part import Part
-from contracts.sanitize import shown
+from contracts.errors import InvalidTaskSpecError
+from contracts.part import SpecModel
+from contracts.sanitize import sanitize_excerpt
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import ChoicesData, Data
@@ -28,7 +28,7 @@ from contracts.task.training import Training
 MAX_SPEC_BYTES = 1 << 20
 
 
-class TaskSpec(Part):
+class TaskSpec(SpecModel):
     """Everything a node needs to know to train and to score; read with ``TaskSpec.parse``."""
 
     schema_version: Literal["collegium.task/2"] = Field(alias="schema")
@@ -47,7 +47,7 @@ class TaskSpec(Part):
 
     @field_validator("example")
     @classmethod
-    def _answers_with_a_label(
+    def _check_example_label(
         cls, example: ExampleRecord | None, info: ValidationInfo
     ) -> ExampleRecord | None:
         data = info.data.get("data")
@@ -56,7 +56,7 @@ class TaskSpec(Part):
         return example
 
     @model_validator(mode="after")
-    def _a_parent_has_a_manifest(self) -> Self:
+    def _check_parent_manifest(self) -> Self:
         reserved = [t.name for t in self.manifest.tensors if t.name.startswith(MOMENTUM_PREFIX)]
         if reserved:
             raise ValueError(f"tensor names that begin with {MOMENTUM_PREFIX} are the outer optimiser's")
@@ -64,7 +64,7 @@ class TaskSpec(Part):
         return self
 
     @model_validator(mode="after")
-    def _the_method_can_be_trained_so(self) -> Self:
+    def _check_method_options(self) -> Self:
         if isinstance(self.adapter, FullFineTuning) and self.base_model.precision != "float32":
             raise ValueError('full fine-tuning needs the base model in "precision": "float32"')
         if isinstance(self.adapter, PrefixTuning) and self.training.gradient_checkpointing:
@@ -72,7 +72,7 @@ class TaskSpec(Part):
         return self
 
     @model_validator(mode="after")
-    def _updates_can_be_folded(self) -> Self:
+    def _check_aggregation_space(self) -> Self:
         if self.aggregation.space == "factors":
             return self
         if self.adapter.method not in ("lora", "rslora"):
@@ -82,7 +82,7 @@ class TaskSpec(Part):
             )
         if not isinstance(self.outer_optimiser, NoOuterOptimiser):
             raise ValueError("the space updates goes with no outer optimiser: each fold chooses factors anew")
-        require_foldable({tensor.name: tensor.shape for tensor in self.manifest.tensors})
+        validate_lora_shapes({tensor.name: tensor.shape for tensor in self.manifest.tensors})
         return self
 
     @property
@@ -97,16 +97,18 @@ class TaskSpec(Part):
         """The spec in ``data`` (JSON).
 
         Raises:
-            InvalidTaskSpec: too large, not JSON, or not the schema; the message names the field.
+            InvalidTaskSpecError: too large, not JSON, or not the schema; the message names the field.
         """
         if len(data) > MAX_SPEC_BYTES:
-            raise InvalidTaskSpec(f"a task spec has at most {MAX_SPEC_BYTES} bytes, this one {len(data)}")
+            raise InvalidTaskSpecError(
+                f"a task spec has at most {MAX_SPEC_BYTES} bytes, this one {len(data)}"
+            )
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
             first = error.errors()[0]
             where = PurePosixPath(*(str(part) for part in first["loc"])) if first["loc"] else "the spec"
-            raise InvalidTaskSpec(shown(f"{where}: {first['msg']}")) from error
+            raise InvalidTaskSpecError(sanitize_excerpt(f"{where}: {first['msg']}")) from error
 
     def canonical_bytes(self) -> bytes:
         """What was written, as RFC 8785 canonical JSON."""

@@ -4,14 +4,14 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, StringConstraints, model_validator
 
-from contracts.part import Part
+from contracts.part import SpecModel
 
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 BUILTIN_TRAINER = "builtin"
 
 
-class Schedule(Part):
+class Schedule(SpecModel):
     """The learning rate over the whole task: from 0 up in ``warmup_steps``, then by ``shape``.
 
     ``cosine`` and ``linear`` come down to a tenth of the rate in ``rounds`` rounds, and stay there.
@@ -22,13 +22,13 @@ class Schedule(Part):
     rounds: Annotated[int, Field(ge=1, le=100_000)] | None = None
 
     @model_validator(mode="after")
-    def _an_end_is_known(self) -> Self:
+    def _check_rounds(self) -> Self:
         if (self.rounds is None) != (self.shape == "constant"):
             raise ValueError("the shapes cosine and linear need rounds, and constant has none")
         return self
 
 
-class Training(Part):
+class Training(SpecModel):
     """AdamW (arXiv:1711.05101), from the parent's values and without a memory of earlier rounds.
 
     ``trainer`` is ``builtin`` or the name of training code that the hospitals have installed

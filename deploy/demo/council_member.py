@@ -19,7 +19,7 @@ from contracts.protocol.governance_actions import (
     GovernanceActionFile,
     InvalidGovernanceActionError,
 )
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 
 LOOK_EVERY_S = 1.0
 
@@ -56,12 +56,12 @@ def main() -> None:
 
 
 def _sign_waiting(hub: Client, key: str, deployment: Deployment, minutes: Path) -> None:
-    member = address_of(key)
+    member = derive_address(key)
     for waiting in list(hub.actions(status="waiting")):
         action = waiting.file.action
         if member not in waiting.signed and is_agreed(action, deployment, minutes):
             hub.submit_action(GovernanceActionFile(action=action).signed(key))
-            _log.info("signed: %s", " ".join(action.sentences()))
+            _log.info("signed: %s", " ".join(action.describe()))
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from collegium.system.processes import follow_parent
 from contracts.adapter.manifest import FloatArray, adapter_digest
 from contracts.task import TaskSpec
-from contracts.task.parent import adapter_of
+from contracts.task.parent import extract_adapter
 from deploy.demo.layout import write_json
 from tier_local.network import Network
 
@@ -50,7 +50,7 @@ def main() -> int:
 def _scale_update(arguments: argparse.Namespace, conduct: str) -> None:
     spec = TaskSpec.parse(arguments.spec.read_bytes())
     manifest = spec.manifest
-    parent = adapter_of(spec, arguments.parent.read_bytes())
+    parent = extract_adapter(spec, arguments.parent.read_bytes())
     adapter_file = arguments.out / "adapter.safetensors"
     trained = manifest.decode(adapter_file.read_bytes())
     poisoned = {name: _moved(parent[name], trained[name], SCALES[conduct]) for name in parent}

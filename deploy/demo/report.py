@@ -13,7 +13,7 @@ from rich.text import Text
 
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from deploy.demo.profile import TOKEN, Inner
 from deploy.demo.test_set import TRAINED, Measured, Metric
 
@@ -193,7 +193,7 @@ def show_answers(answers: Sequence[Mapping[str, Any]], console: Console) -> None
         table.add_column(column, ratio=1)
     for each in answers:
         texts = (each["question"], each["right"], each["written"]["base"], each["written"][TRAINED])
-        table.add_row(*(Text(shown(text)) for text in texts))
+        table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     console.print(table)
 
 

@@ -17,7 +17,7 @@ from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.deployed import check_contracts
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.views import calldata
 from deploy.hub.expiry_checks import check_gas_balance, count_affordable_rounds, gas_price_wei
 from orchestrator.chain.deploy import deploy
@@ -43,7 +43,7 @@ class DeploymentPlan(BaseModel):
 
 def read_relayer_address(settings: Settings) -> str:
     """The address of the hub's account. Raises ChainKeyError, SettingsError."""
-    return address_of(read_key(settings.relayer_key()))
+    return derive_address(read_key(settings.relayer_key()))
 
 
 def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:

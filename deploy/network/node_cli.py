@@ -40,7 +40,7 @@ def init(
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.system.privileges import resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
-    from contracts.protocol.invite import InvalidInvite, Invite
+    from contracts.protocol.invite import InvalidInviteError, Invite
     from deploy.network import node_setup, units
     from deploy.network.machine import (
         Failure,
@@ -67,7 +67,7 @@ def init(
             file = Path(option_or_prompt(invite, "--invite", "the file with the invite"))
             try:
                 parsed_invite = Invite.parse(_read_checked(file))
-            except InvalidInvite as error:
+            except InvalidInviteError as error:
                 raise Failure(f"{file}: {error}") from None
         if not settings_file.exists():
             names = (

@@ -20,7 +20,7 @@ from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from deploy.network.machine import Failure, run_as_owner
 from tier_global.cli.doctor import describe_council
 from tier_global.cli.enrolment import enrol
@@ -226,7 +226,7 @@ def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any
         NodeConfig.model_validate(settings | {"address": ZERO_ADDRESS})
         Network.model_validate(network)
     except ValidationError as error:
-        raise Failure(first_fault(error, "the settings")) from None
+        raise Failure(describe_validation_error(error, "the settings")) from None
     return settings, network
 
 

@@ -36,7 +36,7 @@ def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
 
     Raises:
         UnprocessableError: it is not stored, or its bytes are not the canonical ones.
-        InvalidTaskSpec: it is no spec.
+        InvalidTaskSpecError: it is no spec.
     """
     try:
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
@@ -58,7 +58,7 @@ def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: s
 
     Raises:
         UnprocessableError: it is not stored.
-        InvalidAdapter: it is not an adapter of this manifest.
+        InvalidAdapterError: it is not an adapter of this manifest.
     """
     try:
         with closing(artifacts.chunks(digest)) as chunks:

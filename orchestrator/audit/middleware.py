@@ -15,7 +15,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from contracts.audit.hash_chain import MAX_EXACT
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.common.correlation import correlation_id
@@ -30,7 +30,7 @@ _SIGN_IN_PREFIX = "/login"
 _LIMITS = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
 _API_PREFIX = "/v1/"
 _PATH_DIGEST = "digest"
-_MAX_DIGITS = len(str(MAX_EXACT))
+_MAX_DIGITS = len(str(MAX_SAFE_INTEGER))
 
 
 class AuditMiddleware:
@@ -148,7 +148,7 @@ def _network(scope: Scope) -> str:
 def _number(value: object) -> int | None:
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= _MAX_DIGITS:
         value = int(value)
-    return value if type(value) is int and 0 <= value <= MAX_EXACT else None
+    return value if type(value) is int and 0 <= value <= MAX_SAFE_INTEGER else None
 
 
 def _address(value: object) -> str | None:

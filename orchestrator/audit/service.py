@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from contracts.audit.hash_chain import MAX_EXACT
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
@@ -101,7 +101,7 @@ def page_of_log(unit: UnitOfWork, after: Key | None, limit: int, wanted: AuditFi
         rest = (begin + 1,) if begin else None
     else:
         begin = 0 if after is None else int(after[0])
-        until = min(begin + MAX_SEARCHED, MAX_EXACT)
+        until = min(begin + MAX_SEARCHED, MAX_SAFE_INTEGER)
         rest = (until,) if last > until else None
     found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
     page = Page.of(found, limit, lambda row: (row.number,))

@@ -15,10 +15,10 @@ from collegium.chain.safe_web3 import compute_contract_address
 from collegium.chain.sender import TransactionSender
 from collegium.chain.values import parse_bytes
 from contracts.protocol import abi
-from contracts.protocol.codec import abi_type, encoded
+from contracts.protocol.codec import abi_encode, abi_type
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.settlement import ascending
-from contracts.protocol.views import InvalidView, SeedStatus, SeedView, calldata, decoded
+from contracts.protocol.settlement import sort_addresses
+from contracts.protocol.views import InvalidViewError, SeedStatus, SeedView, calldata, decode_result
 from orchestrator.chain.calls import CallData
 from orchestrator.chain.ports import ContractRevertError
 
@@ -56,14 +56,14 @@ def deploy(
     def create(name: abi.ContractName, *arguments: object, **libraries: str) -> str:
         artifact = abi.load(name).link(libraries)
         inputs = next((entry["inputs"] for entry in artifact.abi if entry["type"] == "constructor"), ())
-        code = artifact.bytecode + encoded([abi_type(each) for each in inputs], arguments).hex()
+        code = artifact.bytecode + abi_encode([abi_type(each) for each in inputs], arguments).hex()
         return to_checksum_address(deployer.transact(CallData(None, code))["contractAddress"])
 
     require_evm_version(rpc)
     randomness_code_hash = None if randomness is None else _check_randomness(rpc, randomness)
     if token is not None and rpc.request("eth_getCode", token, "latest") == "0x":
         raise ContractRevertError(f"there is no token at {token}")
-    council = create("Council", ascending(members), threshold)
+    council = create("Council", sort_addresses(members), threshold)
     registry = create("Registry", council, helper)
     randomness, settlement = randomness or create("BlockhashRandomness"), create("Settlement")
     rounds_to_be = compute_contract_address(deployer.sender, deployer.next_nonce() + 1)
@@ -96,8 +96,8 @@ def _check_randomness(rpc: Rpc, address: str) -> str:
         raise ContractRevertError(f"there is no source of randomness at {address}; {remedy}")
     try:
         result = rpc.call(address, calldata("BlockhashRandomness", "seedOf", _FUTURE_BLOCK))
-        status = decoded(SeedView, "BlockhashRandomness", "seedOf", result).status
-    except (ContractRevertError, InvalidView) as error:
+        status = decode_result(SeedView, "BlockhashRandomness", "seedOf", result).status
+    except (ContractRevertError, InvalidViewError) as error:
         raise ContractRevertError(
             f"seedOf(uint64) of {address} reverts or returns no seed; {remedy}"
         ) from error

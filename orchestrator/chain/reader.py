@@ -9,7 +9,7 @@ from collegium.chain.client import Rpc
 from collegium.chain.logs import fetch_block_logs, parse_log
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import EventDecoder, RelaySkipped, emitters
+from contracts.protocol.events import EventDecoder, RelaySkipped, emitter_addresses
 from contracts.protocol.views import Views
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent
 
@@ -24,7 +24,7 @@ class RpcChainReader:
         self._rpc = rpc
         self._pending = Views(deployment, partial(rpc.call, block="pending"))
         self._decoder = EventDecoder(deployment)
-        self._emitters = emitters(deployment)
+        self._emitters = emitter_addresses(deployment)
 
     def head(self) -> Block:
         """The newest block."""

@@ -7,8 +7,8 @@ whoever may ask the chain asks, and comes back with the claim that the contract 
 from dataclasses import dataclass
 from typing import Protocol
 
-from contracts.digests import digest_text
-from contracts.errors import InvalidMessage
+from contracts.digests import format_digest
+from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import Domain
 from orchestrator.common.errors import BadSignature
 
@@ -34,7 +34,7 @@ class SignedMessage(Protocol):
     """EIP-712 typed data."""
 
     def require_signer(self, domain: Domain, signature: str, signer: str) -> None:
-        """Raises InvalidMessage unless the signer's key made the signature."""
+        """Raises InvalidMessageError unless the signer's key made the signature."""
 
     def digest(self, domain: Domain) -> bytes:
         """What is signed."""
@@ -59,8 +59,8 @@ def require_signed(
     """
     try:
         message.require_signer(domain, signature, account)
-    except InvalidMessage as error:
-        claim = SignatureClaim(account, digest_text(message.digest(domain)), signature)
+    except InvalidMessageError as error:
+        claim = SignatureClaim(account, format_digest(message.digest(domain)), signature)
         if claim != accepted:
             raise UnprovenSignatureError(f"{refusal}: {error}", claim) from error
 

@@ -102,7 +102,7 @@ def verify(
 def _read_rows(
     file: Path | None, url: str | None, token_file: Path | None, from_database: bool
 ) -> list["AuditRow"]:
-    from contracts.audit.log import InvalidAuditRow, read_rows
+    from contracts.audit.log import InvalidAuditRowError, read_rows
 
     try:
         with tempfile.TemporaryFile() if file is None else file.open("rb") as opened:
@@ -112,7 +112,7 @@ def _read_rows(
             return list(read_rows(opened, checks_fields=file is not None))
     except OSError as error:
         raise bad_input(f"{file or 'the log'}: {error.strerror}", "no_log") from error
-    except InvalidAuditRow as error:
+    except InvalidAuditRowError as error:
         raise CommandError(f"edited: {error}", code="tampered", exit_code=ExitCode.FAILED) from error
 
 

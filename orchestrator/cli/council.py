@@ -42,13 +42,13 @@ OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 @council.result_command("key")
 def key(out: OutOption) -> CommandResult:
     """Make a member's key, never on the hub's machine, and say its address. A file that is there is kept."""
-    from contracts.protocol.signatures import address_of, new_private_key
+    from contracts.protocol.signatures import derive_address, new_private_key
 
     if not out.exists():
         with inputs.translate_file_errors(out):
             out.parent.mkdir(parents=True, exist_ok=True)
             atomic_write(out, f"{new_private_key()}\n".encode(), is_private=True)
-    address = address_of(inputs.read_private_key(out))
+    address = derive_address(inputs.read_private_key(out))
     return CommandResult({"address": address}, f"{out} holds the key of {address}")
 
 
@@ -88,7 +88,7 @@ def show(
     action = found.action
     if typed_data and not as_json:
         typer.echo(json.dumps(action.typed_data(), indent=2))
-    facts = {"action": action.digest, "sentences": action.sentences(), "typed_data": action.typed_data()}
+    facts = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
     return CommandResult(facts, _describe(found))
 
 
@@ -221,7 +221,7 @@ def _describe(file: "GovernanceActionFile") -> str:
         f"Signed by the key of {each}." if file.is_signed_by_key(each) else f"NOT proven: that {each} signed."
         for each in file.signatures
     )
-    return "\n".join((f"Order {file.action.digest}", *file.action.sentences(), *signers))
+    return "\n".join((f"Order {file.action.digest}", *file.action.describe(), *signers))
 
 
 def _write(out: Path, file: "GovernanceActionFile") -> CommandResult:

@@ -43,7 +43,9 @@ def invite(
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
     letter = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
     ttl_s = lasts_h * _HOUR_S
-    made = write_secret(lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, letter.text_with)
+    made = write_secret(
+        lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, letter.to_json_with_secret
+    )
     return CommandResult(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
 
 

@@ -53,7 +53,7 @@ def read_json_object(file: Path) -> dict[str, object]:
 
 
 def read_deployment_file(file: Path) -> "Deployment":
-    """The deployment in a file. Raises CommandError, InvalidDeployment."""
+    """The deployment in a file. Raises CommandError, InvalidDeploymentError."""
     from contracts.protocol.deployment import Deployment
 
     return Deployment.parse(read_file(file))
@@ -61,10 +61,10 @@ def read_deployment_file(file: Path) -> "Deployment":
 
 def read_private_key(file: Path) -> str:
     """The private key in a file. Raises CommandError."""
-    from contracts.protocol.signatures import address_of
+    from contracts.protocol.signatures import derive_address
 
     try:
-        address_of(key := read_key(file))
+        derive_address(key := read_key(file))
     except ValueError as error:
         raise bad_input(str(error), "bad_key_file") from error
     return key

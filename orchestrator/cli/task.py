@@ -32,9 +32,9 @@ def create(
     wait_s: Wait = None,
 ) -> CommandResult:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
-    from contracts.protocol.terms import DEFAULT_TERMS, Terms, terms_in_words
+    from contracts.protocol.terms import DEFAULT_TERMS, Terms, parse_term_assignments
 
-    chosen = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | terms_in_words(term or ())
+    chosen = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     if draft is not None:
         build_task_folder("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
     spec = read_task_folder(folder)

@@ -25,7 +25,7 @@ def build_task_folder(*arguments: str | Path) -> None:
 
 
 def read_task_folder(folder: Path) -> "TaskSpec":
-    """The folder's spec, if its first adapter is beside it. Raises CommandError, InvalidTaskSpec."""
+    """The folder's spec, if its first adapter is beside it. Raises CommandError, InvalidTaskSpecError."""
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
 

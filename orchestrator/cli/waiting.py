@@ -32,15 +32,15 @@ def timeout_error(what: str, timeout_s: float) -> CommandError:
 
 def action_line(answer: "GovernanceActionResponse") -> str:
     """Where an order stands, and what it does; digest and words are made here, not by the hub."""
-    from contracts.sanitize import shown
+    from contracts.sanitize import sanitize_excerpt
 
     action = answer.file.action
     more = {
         "waiting": f", {len(answer.signed)} of {answer.threshold} signatures",
-        "refused": f" by the chain ({shown(answer.error or '')})",
+        "refused": f" by the chain ({sanitize_excerpt(answer.error or '')})",
         "executed": f", task {answer.task}" if answer.task else "",
     }
-    return f"{action.digest}  {answer.status}{more.get(answer.status, '')}: {action.sentences()[0]}"
+    return f"{action.digest}  {answer.status}{more.get(answer.status, '')}: {action.describe()[0]}"
 
 
 def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> CommandResult:

@@ -8,7 +8,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import Request
 
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
-from contracts.protocol.settlement import payout
+from contracts.protocol.settlement import compute_payout
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.words import Language, Words, language_of, words_in
 
@@ -38,7 +38,7 @@ def _environment(language: Language) -> Environment:
     environment.globals.update(
         t=words_in(language),
         asset=asset_url,
-        payout=payout,
+        payout=compute_payout,
         BROKEN_SCORE=BROKEN_SCORE,
         UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,
     )

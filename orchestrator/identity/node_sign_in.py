@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from contracts.api.identity import TokenSecretResponse
-from contracts.digests import digest_text
-from contracts.errors import InvalidMessage
+from contracts.digests import format_digest
+from contracts.errors import InvalidMessageError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn
 from orchestrator.chain.projection.lookups import require_node
@@ -103,10 +103,10 @@ class NodeSignInService:
 
 def _require_signed(asked: SignIn, signature: str, accepted: SignatureClaim | None) -> None:
     try:
-        is_by_key = asked.signer_of(signature) == asked.signer
-    except InvalidMessage:
+        is_by_key = asked.recover_signer(signature) == asked.signer
+    except InvalidMessageError:
         is_by_key = False
-    claim = SignatureClaim(asked.signer, digest_text(asked.digest), signature)
+    claim = SignatureClaim(asked.signer, format_digest(asked.digest), signature)
     if not is_by_key and claim != accepted:
         raise UnprovenSignatureError(
             "the signature is not by the node's signing key over this challenge", claim

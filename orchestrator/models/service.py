@@ -18,7 +18,7 @@ from contracts.api.models import (
 )
 from contracts.protocol.settlement import Standing
 from contracts.task.adapter import Lora
-from contracts.task.data import strata_of
+from contracts.task.data import get_strata
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import require_task
@@ -85,7 +85,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
         method=spec.adapter.method,
         rank=spec.adapter.rank if isinstance(spec.adapter, Lora) else None,
         adapter_bytes=spec.manifest.file_bytes,
-        strata=len(strata_of(spec.data)),
+        strata=len(get_strata(spec.data)),
         rule=spec.aggregation.rule,
         outer_optimiser=spec.outer_optimiser.name,
         lineage=(

@@ -13,7 +13,7 @@ from typing import TextIO
 import structlog
 from structlog.typing import EventDict, Processor, ProcessorReturnValue, WrappedLogger
 
-from contracts.sanitize import shortened
+from contracts.sanitize import truncate_middle
 
 BLOT = "[redacted]"
 _SECRETS = re.compile(
@@ -77,7 +77,7 @@ def _renderers(development: bool, stream: TextIO) -> list[Processor]:
 
 def _without_long_words(_: WrappedLogger, __: str, line: EventDict) -> EventDict:
     """The line with what is long cut in its middle: an error may quote all that somebody has sent."""
-    return {name: shortened(value) if isinstance(value, str) else value for name, value in line.items()}
+    return {name: truncate_middle(value) if isinstance(value, str) else value for name, value in line.items()}
 
 
 def _without_secrets(_: WrappedLogger, __: str, line: EventDict) -> ProcessorReturnValue:

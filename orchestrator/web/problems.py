@@ -13,7 +13,7 @@ from starlette.requests import ClientDisconnect
 from starlette.routing import Match, Route
 
 from contracts.errors import ProtocolError
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from orchestrator.common.correlation import correlation_id
 from orchestrator.common.errors import OrchestratorError, TooManyRequests
 from orchestrator.web.access.attempts import note_refusal
@@ -104,7 +104,7 @@ def _of_validation_error(error: RequestValidationError) -> JSONResponse:
     first = error.errors()[0]
     # What was sent is not repeated: it may hold a secret, and says nothing new to its sender.
     where = ".".join(str(part) for part in first["loc"])
-    detail = shown(f"{where}: {first['msg']}")
+    detail = sanitize_excerpt(f"{where}: {first['msg']}")
     return problem_response(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_request", detail)
 
 

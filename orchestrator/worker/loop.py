@@ -176,7 +176,7 @@ class Worker:
 
 
 def build_worker(settings: Settings) -> Worker:
-    """The worker that the settings describe. Raises SettingsError, InvalidDeployment, ChainKeyError."""
+    """The worker that the settings describe. Raises SettingsError, InvalidDeploymentError, ChainKeyError."""
     deployment, endpoints = settings.deployment(), EndpointPool(settings.chain_rpc_urls())
     reader = open_reader(endpoints, deployment)
     rules = settings.outbox_rules()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from collegium.system.gc_tuning import spare_imports
 from contracts.task import TaskSpec
-from contracts.task.parent import adapter_of
+from contracts.task.parent import extract_adapter
 from tier_local.training import model_cache as cache
 from tier_local.training.records import TRAINING_FILE, read_records
 
@@ -27,7 +27,7 @@ def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data
     imports_s = time.perf_counter() - began_s
     spec = TaskSpec.parse(Path(spec_file).read_bytes())
     data = Path(parent_file).read_bytes()
-    parent = adapter_of(spec, data)
+    parent = extract_adapter(spec, data)
     began_s = time.perf_counter()
     base = cache.find(spec.base_model, Path(model_cache))
     encoder = Encoder(load_tokenizer(base), spec.data)

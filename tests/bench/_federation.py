@@ -62,7 +62,7 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
 
 def _spec(steps: int, batch_size: int, rounds: int) -> TaskSpec:
     return task_spec(
-        adapter={"method": "lora", "rank": 16, "alpha": 32, "blocks": list(range(20, 30))},
+        adapter={"method": "lora", "rank": 16, "alpha": 32, "layers_to_transform": list(range(20, 30))},
         data={"kind": "chat", "max_tokens": MAX_TOKENS, "too_long": "cut"},
         training={
             "steps": steps,

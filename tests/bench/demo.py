@@ -12,7 +12,7 @@ from statistics import fmean
 
 from contracts.adapter.manifest import Tensors, adapter_digest
 from contracts.task.base_model import parse_source
-from contracts.task.parent import adapter_of
+from contracts.task.parent import extract_adapter
 from deploy.demo import icd10
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.own_data import DEMO_MODEL
@@ -38,7 +38,7 @@ def run() -> list[Row]:
         for seed in SEEDS:
             icd10.build(seed, folder / str(seed), NETWORK_NAMES, len(HOSPITALS))
         spec = pool.submit(init_adapter, DEMO.draft, MODEL_CACHE, folder).result()
-        first = adapter_of(spec, (folder / "adapter.safetensors").read_bytes())
+        first = extract_adapter(spec, (folder / "adapter.safetensors").read_bytes())
         found = list(seeds.map(partial(_accuracy, Consortium(model, spec, pool), first, folder), SEEDS))
     how = "mean of seeds 1 to 5 after the last round: " + ", ".join(f"{each:.3f}" for each in found)
     return [Row.at_least("demo.accuracy", fmean(found), "share", 0.60, how)]

@@ -148,10 +148,10 @@ def _settle(
     gains = [
         improvement_micronats(each.loss_nats(parent), each.loss_nats(model)) for each in heldout.values()
     ]
-    if settlement.outcome([("model", gain) for gain in gains], len(NODES))[0] is not Phase.FINAL:
+    if settlement.decide_outcome([("model", gain) for gain in gains], len(NODES))[0] is not Phase.FINAL:
         return parent
     votes = settlement.Votes(NODES, NODES, NODES, reveals, TOLERANCE_MICRONATS)
-    incomes = settlement.points(votes)
+    incomes = settlement.compute_points(votes)
     result.income += incomes[DEVIATOR]
     result.income_ratios.append(max(incomes.values()) / max(1, min(incomes.values())))
     pay = [settlement.proposer_points(votes)[each.node] for each in accepted]

@@ -238,7 +238,7 @@ def _server_memory(folder: Path) -> list[Row]:
 
 def _set_adapter(world: LocalWorld, adapter: dict[str, FloatArray]) -> None:
     """Make it the task's first."""
-    manifest = Manifest.of(adapter)
+    manifest = Manifest.from_tensors(adapter)
     data = manifest.encode(adapter)
     world.initial_adapter_file.write_bytes(data)
     fields = json.loads(world.spec_file.read_bytes())

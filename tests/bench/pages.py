@@ -15,7 +15,7 @@ from sqlalchemy import insert
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
 from contracts.protocol.settlement import Fault
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditRowRow
 from orchestrator.chain.projection.names import NameRepository
@@ -78,7 +78,7 @@ def _time_ms(browser: TestClient, path: str) -> float:
 
 
 def _grow(story: Story, services: Services) -> None:
-    more = [address_of(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
+    more = [derive_address(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
     story.happen(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
     story.happen(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
     nodes = [*NAMES, *more]

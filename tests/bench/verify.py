@@ -34,7 +34,7 @@ def run() -> list[Row]:
 
 def _measure(folder: Path) -> Row:
     initial_adapter = adapter(ADAPTERS)
-    manifest = Manifest.of(initial_adapter)
+    manifest = Manifest.from_tensors(initial_adapter)
     initial_adapter_digest = _store(folder, manifest.encode(initial_adapter))
     digests = [_store(folder, manifest.encode(adapter(seed))) for seed in range(ADAPTERS)]
     spec_digest = _store(folder, _spec(manifest, initial_adapter_digest).canonical_bytes())

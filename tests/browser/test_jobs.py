@@ -21,7 +21,7 @@ from collegium.verify.cli import app as verify
 from contracts.digests import ZERO_DIGEST, file_digest, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
@@ -42,7 +42,7 @@ from tests.chain.world import (
     write_key,
 )
 
-NEWCOMER = ScriptedNode(address_of("0x" + "09" * 32), "0x" + "09" * 32, 4)
+NEWCOMER = ScriptedNode(derive_address("0x" + "09" * 32), "0x" + "09" * 32, 4)
 
 
 @dataclass

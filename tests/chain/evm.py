@@ -9,7 +9,7 @@ import pyrevm
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
-from contracts.protocol.codec import abi_type, encoded, signature_of
+from contracts.protocol.codec import abi_encode, abi_type, format_signature
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event, EventDecoder
 from contracts.protocol.views import calldata
@@ -95,7 +95,9 @@ class EvmChain:
     def _deploy(self, name: abi.ContractName, *arguments: object, **libraries: str) -> str:
         artifact = abi.load(name).link(libraries)
         inputs = next((entry["inputs"] for entry in artifact.abi if entry["type"] == "constructor"), [])
-        data = bytes.fromhex(artifact.bytecode[2:]) + encoded([abi_type(each) for each in inputs], arguments)
+        data = bytes.fromhex(artifact.bytecode[2:]) + abi_encode(
+            [abi_type(each) for each in inputs], arguments
+        )
         self._deployed += 1
         return str(self._evm.deploy(_DEPLOYER, data))
 
@@ -104,7 +106,7 @@ class EvmChain:
 def error_selectors() -> dict[str, str]:
     """Of all contracts' errors, by name."""
     return {
-        entry["name"]: "0x" + keccak(text=signature_of(entry))[:4].hex()
+        entry["name"]: "0x" + keccak(text=format_signature(entry))[:4].hex()
         for name in get_args(abi.ContractName)
         for entry in abi.load(name).abi
         if entry["type"] == "error"

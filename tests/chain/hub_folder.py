@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from collegium.cli.main import app
 from collegium.system.settings_file import read_values
-from contracts.protocol.signatures import address_of, new_private_key
+from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.demo.ports import free_ports
 from orchestrator.settings import Settings, settings_of
 from tests.chain.anvil import Anvil
@@ -46,8 +46,8 @@ class HubFolder:
         """Put a key with gas where ``init`` would make one; its address."""
         (self.folder / "keys").mkdir(parents=True)
         write_key(self.folder / "keys" / "relayer", key := new_private_key())
-        self.anvil.give_gas(address_of(key))
-        return address_of(key)
+        self.anvil.give_gas(derive_address(key))
+        return derive_address(key)
 
     def envelope(self, *arguments: object) -> tuple[int, Any]:
         """A command's exit code and answer."""

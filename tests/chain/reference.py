@@ -9,14 +9,14 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from contracts.digests import ZERO_DIGEST
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol import events, messages, settlement, views
-from contracts.protocol.governance_actions import LONGEST_VALIDITY_S, GovernanceAction
+from contracts.protocol.governance_actions import MAX_VALIDITY_S, GovernanceAction
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE, ZERO_ADDRESS
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, ascending
+from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, sort_addresses
 from contracts.protocol.signatures import recover_signer
-from contracts.protocol.terms import IDLE_S, InvalidTerms, Terms
+from contracts.protocol.terms import MAX_IDLE_S, InvalidTermsError, Terms
 from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
 
 RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation
@@ -33,7 +33,7 @@ def require_signed(account: str, digest: bytes, signature: str) -> None:
     require(len(signature) <= 2 + 2 * 1024, "WrongSignature")
     try:
         require(account == YES_WALLET or recover_signer(digest, signature) == account, "WrongSignature")
-    except InvalidMessage as error:
+    except InvalidMessageError as error:
         raise Refused("WrongSignature") from error
 
 
@@ -74,7 +74,9 @@ class Round:
         }.get(self.phase, ((), ()))
 
     def view(self) -> views.RoundView:
-        tallies = self.tallies or [ProposalTally(node, Standing.NONE, 0) for node in ascending(self.opened)]
+        tallies = self.tallies or [
+            ProposalTally(node, Standing.NONE, 0) for node in sort_addresses(self.opened)
+        ]
         return views.RoundView(
             self.phase,
             self.parent_digest,
@@ -89,7 +91,8 @@ class Round:
             self.proposers,
             self.voters,
             tuple(
-                views.SealView(node, self.seals[node]) for node in ascending(self.seals.keys() - self.opened)
+                views.SealView(node, self.seals[node])
+                for node in sort_addresses(self.seals.keys() - self.opened)
             ),
             tuple(
                 views.ProposalView(each.node, self.opened[each.node], each.standing, each.effect_micronats)
@@ -159,7 +162,7 @@ class Task:
         closes = [each.closed_unix_s for each in self.played]
         return (
             max(self.created_unix_s, self.terms.not_before_unix_s, *closes)
-            + IDLE_S
+            + MAX_IDLE_S
             + self.terms.longest_round_s
         )
 
@@ -174,7 +177,7 @@ class Task:
             self.is_paused,
             self.is_cancelled,
             self.parent_digest,
-            ascending(self.approved),
+            sort_addresses(self.approved),
         )
 
 
@@ -183,7 +186,7 @@ class Reference:
 
     def __init__(self, chain: EvmChain, members: Collection[str], threshold: int, collateral: int) -> None:
         self._chain, self._at = chain, chain.deployment
-        self.members, self.threshold, self.collateral = ascending(members), threshold, collateral
+        self.members, self.threshold, self.collateral = sort_addresses(members), threshold, collateral
         self.sender = self.helper = HELPER
         self.events: list[events.Event] = []
         self.executed: set[str] = set()
@@ -207,7 +210,7 @@ class Reference:
         digest, call = action.digest, action.call
         require(digest not in self.executed, "ActionAlreadyExecuted")
         require(self.now <= action.expiry_unix_s, "Expired")
-        require(action.expiry_unix_s <= self.now + LONGEST_VALIDITY_S, "ExpiryTooFar")
+        require(action.expiry_unix_s <= self.now + MAX_VALIDITY_S, "ExpiryTooFar")
         require(len(signers) >= self.threshold, "NotEnoughSignatures")
         for before, signer, signature in zip((ZERO_ADDRESS, *signers), signers, signatures, strict=False):
             require(int(before, 16) < int(signer, 16), "SignersNotAscending")
@@ -225,7 +228,7 @@ class Reference:
     def set_member(self, member: str, is_member: bool, threshold: int) -> None:
         members = {*self.members, member} if is_member else {*self.members} - {member}
         require(threshold <= len(members), "InvalidThreshold")
-        self.members, self.threshold = ascending(members), threshold
+        self.members, self.threshold = sort_addresses(members), threshold
         self.events.append(events.CouncilChanged(self.members, threshold))
 
     # Registry
@@ -312,7 +315,7 @@ class Reference:
     def create_task(self, terms: Terms) -> None:
         try:
             Terms.parse(dict(terms)).require_creatable(min_phase_s=MIN_PHASE_S, now_unix_s=self.now)
-        except InvalidTerms as error:
+        except InvalidTermsError as error:
             raise Refused("InvalidTerms") from error
         number = len(self.tasks) + 1
         self.tasks[number] = Task(number, terms, self.now, terms.initial_adapter_digest)
@@ -388,7 +391,7 @@ class Reference:
     # Rounds
 
     def next_seats(self, task: Task) -> tuple[str, ...]:
-        return settlement.seats(
+        return settlement.assign_seats(
             {each.node: each.group for each in self._eligible(task)}, len(task.rounds) + 1
         )
 
@@ -430,7 +433,7 @@ class Reference:
             seconds = terms.revealing_s if phase is Phase.OPENING else getattr(terms, f"{phase.label}_s")
             self._enter(task, phase, self.now + seconds)
             return
-        faults = settlement.faults(
+        faults = settlement.find_faults(
             last_phase=state.phase,
             proposers=state.proposers,
             voters=state.voters,
@@ -462,7 +465,7 @@ class Reference:
             case Phase.REVEALING if settlement.is_majority(len(state.reveals), len(state.voters)):
                 return self._tally(task, state)
             case Phase.ATTESTING:
-                phase, state.aggregate_digest = settlement.outcome(
+                phase, state.aggregate_digest = settlement.decide_outcome(
                     state.attestations.values(), len(state.voters)
                 )
                 return phase
@@ -509,8 +512,8 @@ class Reference:
         votes = settlement.Votes(
             state.proposers, state.voters, state.opened, state.reveals, tolerance_micronats
         )
-        earned = settlement.points(votes) if phase is Phase.FINAL else {}
-        state.results, state.closed_unix_s = settlement.results(earned, faults), self.now
+        earned = settlement.compute_points(votes) if phase is Phase.FINAL else {}
+        state.results, state.closed_unix_s = settlement.build_results(earned, faults), self.now
         task.points.update(self._by_group(state))
         task.parent_digest = state.aggregate_digest or state.parent_digest
         self.events.append(events.Settled(*task.place, *_columns(state.results, "node", "points", "fault")))
@@ -617,7 +620,7 @@ class Reference:
         task.booked += 1
         for each in task.rounds[task.booked - 1].results:
             if each.fault:
-                amount = settlement.fine(each.fault, self.collateral, task.held[each.node])
+                amount = settlement.compute_fine(each.fault, self.collateral, task.held[each.node])
                 fined = events.Fined(
                     number, task.booked, each.node, each.fault, amount, self.now + task.terms.appeal_s
                 )
@@ -657,11 +660,13 @@ class Reference:
         self._pay(funder, amount, events.Refunded(number, funder, amount))
 
     def claimable(self, task: Task, group: int) -> int:
-        amount = settlement.payout(task.funded.total(), task.terms.rounds, task.points[group])
+        amount = settlement.compute_payout(task.funded.total(), task.terms.rounds, task.points[group])
         return amount if self._is_owed(task, group) else 0
 
     def refundable(self, task: Task, funder: str) -> int:
-        amount = settlement.refund(task.funded.total(), task.terms.rounds, task.earned, task.funded[funder])
+        amount = settlement.compute_refund(
+            task.funded.total(), task.terms.rounds, task.earned, task.funded[funder]
+        )
         return amount if self._is_owed(task, funder) else 0
 
     def total_owed(self) -> int:

@@ -45,7 +45,7 @@ from contracts.protocol.messages import (
 )
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, aggregation_weights
-from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import RoundView, Views, calldata
 from contracts.task import TaskSpec
@@ -59,7 +59,7 @@ RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 GIVER = to_checksum_address("0x" + "c0ffee" + "00" * 16 + "01")
 FOUNDERS = tuple(keccak(text=f"member {number}") for number in range(3))
 """The keys of the first council; two have to sign."""
-COUNCIL_LINE = f"council 2 {' '.join(map(address_of, FOUNDERS))}"
+COUNCIL_LINE = f"council 2 {' '.join(map(derive_address, FOUNDERS))}"
 """What a validator pins."""
 APPEAL_S = 2_000
 PHASE_S = 1_000
@@ -125,9 +125,9 @@ class Stage:
         # A connection of its own: a story is thousands of calls.
         self._client = httpx.Client(timeout=10)
         self.rpc("anvil_autoImpersonateAccount", True)
-        self.council = {address_of(key): key for key in founders[:2]}
+        self.council = {derive_address(key): key for key in founders[:2]}
         """The members that sign orders, and their keys."""
-        self.deployment = deployment or self._deploy([address_of(key) for key in founders], collateral)
+        self.deployment = deployment or self._deploy([derive_address(key) for key in founders], collateral)
         self.views = Views(self.deployment, self._call)
         self.account_key_of: dict[str, bytes] = {}
         self.key_of: dict[str, bytes] = {}
@@ -181,10 +181,10 @@ class Stage:
     def admit(self, group: int) -> str:
         """Admit a new node, whose signing key is not its account's."""
         account_key = keccak(text=f"node {len(self.nodes)} of {self.deployment.rounds}")
-        node = address_of(account_key)
+        node = derive_address(account_key)
         self.nodes.append(node)
         self.account_key_of[node], self.key_of[node] = account_key, keccak(account_key)
-        signer = address_of(self.key_of[node])
+        signer = derive_address(self.key_of[node])
         if self.views.read(str, "Registry", "ownerOf", group) in self.nodes:
             self.send_as_owner("consent", GroupConsent, group, member=node, signer=signer)
         self.execute_action(Admit(node=node, signer=signer, group=group))
@@ -201,7 +201,9 @@ class Stage:
         """A node takes a new key, or names a wallet for which its key signs."""
         if signer is None:
             self.key_of[node] = keccak(self.key_of[node])
-        rotation = Rotation(signer=signer or address_of(self.key_of[node]), **self._next("Registry", node))
+        rotation = Rotation(
+            signer=signer or derive_address(self.key_of[node]), **self._next("Registry", node)
+        )
         self.send(
             "Registry",
             "rotate",

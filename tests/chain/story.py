@@ -20,8 +20,8 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.messages import OwnerChange, PayeeChange
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
-from contracts.protocol.signatures import address_of
-from contracts.protocol.terms import IDLE_S
+from contracts.protocol.signatures import derive_address
+from contracts.protocol.terms import MAX_IDLE_S
 from tests.chain.anvil import Anvil
 from tests.chain.stage import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
 
@@ -80,7 +80,7 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     stage.rotate(rotating)
     _replace_member(stage)
     aborted = stage.play(task, stage.open_round(task), Acts(silent_voters=everybody))
-    stage.execute_action(Admit(node=dismissed, signer=address_of(stage.key_of[dismissed]), group=2))
+    stage.execute_action(Admit(node=dismissed, signer=derive_address(stage.key_of[dismissed]), group=2))
 
     paused = stage.play(task, stage.open_round(task), Acts(), until=Phase.REVEALING)
     assert dismissed not in stage.view(task, paused).seats, "it has to wait out the notice"
@@ -99,7 +99,7 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     stage.execute_action(Unpause(task=other_task))
     stage.answer(other_task, stage.open_round(other_task), Acts())
     stage.execute_action(NameHelper(helper=GIVER))
-    stage.rpc("evm_increaseTime", IDLE_S + APPEAL_S)
+    stage.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
     stage.send("Tasks", "expire", other_task)
     stage.send_as_owner("changeOwner", OwnerChange, 5, owner=stage.nodes[5])
     stage.send_as_owner("changePayee", PayeeChange, 5, payee=GIVER)
@@ -132,9 +132,9 @@ def _book(stage: Stage, task: int) -> None:
 
 def _replace_member(stage: Stage) -> None:
     key = keccak(text="a later member")
-    stage.execute_action(SetMember(member=address_of(key), is_member=True, threshold=3))
+    stage.execute_action(SetMember(member=derive_address(key), is_member=True, threshold=3))
     leaving = next(iter(stage.council))
-    stage.council[address_of(key)] = key
+    stage.council[derive_address(key)] = key
     stage.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
     del stage.council[leaving]
 

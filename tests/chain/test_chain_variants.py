@@ -20,7 +20,7 @@ from collegium.verify.artifact_source import FolderSource
 from collegium.verify.verdict import Suspect
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.views import calldata
 from deploy.hub import doctor
 from orchestrator.chain.deploy import deploy
@@ -121,11 +121,11 @@ def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     """A consortium that ``hub init`` founded with the beacon. Round 1 is final, round 2 got no seed."""
     folder = tmp_path_factory.mktemp("beacon")
     with running_anvil(folder / "anvil.log") as anvil:
-        output = run_step("deploy the beacon", anvil, folder, OPERATOR=address_of(OPERATOR_KEY))
+        output = run_step("deploy the beacon", anvil, folder, OPERATOR=derive_address(OPERATOR_KEY))
         (beacon,) = re.findall(r"Deployed to: (\w+)", output)
         hub = HubFolder(folder / "hub", anvil)
         hub.give_relayer()
-        council = [*(f"--member={address_of(key)}" for key in FOUNDERS), "--threshold=2"]
+        council = [*(f"--member={derive_address(key)}" for key in FOUNDERS), "--threshold=2"]
         hub.done(
             "hub", "init", *hub.options(), *council, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
         )

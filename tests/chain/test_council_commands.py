@@ -14,7 +14,7 @@ from collegium.cli.main import app
 from collegium.client.api import Client
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Admit, Cancel, CreateTask, SetMember, VoidRound, Waive
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S, Terms
 from orchestrator.worker.retention import is_referenced
 from tests.chain.anvil import running_anvil
@@ -83,7 +83,7 @@ def test_a_key_is_private_and_never_overwritten() -> None:
     made = typed("council key --out new/key")
     key = Path("new/key").read_text().strip()
     assert (key in made.output, Path("new/key").stat().st_mode & 0o777) == (False, 0o600)
-    assert done("council key --out new/key") == {"address": address_of(key)}
+    assert done("council key --out new/key") == {"address": derive_address(key)}
 
 
 def test_the_council_needs_no_hub(world: World) -> None:

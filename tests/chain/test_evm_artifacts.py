@@ -53,18 +53,18 @@ def test_linking_replaces_placeholders_by_the_address_and_nothing_else() -> None
 
 @pytest.mark.parametrize("libraries", [{}, {"Other": LIBRARY}, {"Settlement": LIBRARY, "Other": LIBRARY}])
 def test_linking_wants_exactly_the_libraries(libraries: dict[str, str]) -> None:
-    with pytest.raises(abi.WrongLibraries, match="Settlement"):
+    with pytest.raises(abi.LibraryLinkError, match="Settlement"):
         abi.load("Rounds").link(libraries)
 
 
 @pytest.mark.parametrize("address", ["", "0x", "0x" + "ab" * 19, "0x" + "zz" * 20])
 def test_linking_refuses_what_is_no_address(address: str) -> None:
-    with pytest.raises(abi.WrongLibraries, match="address"):
+    with pytest.raises(abi.LibraryLinkError, match="address"):
         abi.load("Rounds").link({"Settlement": address})
 
 
 def test_an_unknown_contract_is_missing() -> None:
-    with pytest.raises(abi.ArtifactMissing, match="Nothing"):
+    with pytest.raises(abi.MissingContractArtifactError, match="Nothing"):
         abi.load("Nothing")
 
 

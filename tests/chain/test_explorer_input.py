@@ -10,7 +10,7 @@ from eth_abi.abi import decode
 
 from collegium.chain import explorer
 from collegium.chain.client import Rpc
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from tests.chain.stage import FOUNDERS, GIVER
 from tests.chain.story import Story
 
@@ -63,7 +63,7 @@ def test_it_lists_every_contract_with_the_founding_arguments(story: Story, writt
     assert index["Rounds"]["compiler"].startswith(f"v{solc}+commit.")
     # The story has replaced a member since.
     members, _ = decode(["address[]", "uint8"], bytes.fromhex(index["Council"]["constructor_arguments"]))
-    assert set(members) == {address_of(key).lower() for key in FOUNDERS}
+    assert set(members) == {derive_address(key).lower() for key in FOUNDERS}
 
 
 def test_a_wrong_deployment_file_is_refused(story: Story, tmp_path: Path) -> None:

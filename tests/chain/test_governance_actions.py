@@ -18,7 +18,7 @@ from contracts.protocol.governance_actions import (
     VoidRound,
 )
 from contracts.protocol.messages import GroupConsent
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator.governance.council import service as actions
 from orchestrator.governance.council.queries import GovernanceActionRepository
@@ -101,7 +101,7 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
 
 def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: World) -> None:
     key = "0x" + "42" * 32
-    owner = ScriptedNode(address_of(key), key, ADMIT.group)
+    owner = ScriptedNode(derive_address(key), key, ADMIT.group)
     world.admit(owner.address, owner.group)
     hub.turn()
     assert hub.ask("POST", "/v1/nodes", REQUEST).json()["code"] == "consent_missing"

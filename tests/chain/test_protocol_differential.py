@@ -11,14 +11,14 @@ from pathlib import Path
 from random import Random
 from typing import Any, get_args
 
-from contracts.digests import ZERO_DIGEST, digest_text
+from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol import abi, governance_actions, messages, views
 from contracts.protocol.events import Event
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS as LIMIT
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Fault, Standing, ascending
-from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.settlement import Fault, Standing, sort_addresses
+from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
 from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
@@ -26,7 +26,7 @@ from tests.chain.twins import Twins
 from tests.support.protocol_examples import digest, terms_with
 
 SEQUENCES, STEPS = (2_000 if os.environ.get("COLLEGIUM_DEEP") == "1" else 20), 200
-KEYS = {address_of(digest(number)): digest(number) for number in range(1, 100)}
+KEYS = {derive_address(digest(number)): digest(number) for number in range(1, 100)}
 FUNCTIONS = {
     Phase.TRAINING: "propose",
     Phase.OPENING: "open",
@@ -76,7 +76,7 @@ class Players:
         return self.pick(*wrong) if self.chance(self.sloppiness) else right
 
     def any_digest(self) -> str:
-        return digest_text(self.random.randbytes(32))
+        return format_digest(self.random.randbytes(32))
 
     def any_key(self) -> str:
         return self.mostly(YES_WALLET if self.chance(0.2) else self.pick(*KEYS), ZERO_ADDRESS)
@@ -110,8 +110,8 @@ class Players:
         action = governance_actions.GovernanceAction.draft(
             call, self.at, expiry_unix_s=self.chain.now_unix_s + ttl_s, salt=self.any_digest()
         )
-        enough = ascending(self.random.sample(self.reference.members, self.reference.threshold))
-        signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], ascending(self.people))
+        enough = sort_addresses(self.random.sample(self.reference.members, self.reference.threshold))
+        signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], sort_addresses(self.people))
         signatures = tuple(self.signature(signer, bytes.fromhex(action.digest[2:])) for signer in signers)
         is_taken = self.twins.execute(action, signers, signatures)
         if self.chance(0.1):
@@ -282,7 +282,7 @@ class Players:
                 secret.proposal(state.parent_digest),
             )
         else:
-            scores = tuple(self.score(state.opened[each]) for each in ascending(state.opened))
+            scores = tuple(self.score(state.opened[each]) for each in sort_addresses(state.opened))
             scores = self.mostly(scores, (*scores, 0), (-LIMIT - 1, *scores[1:]))
             secret = messages.Reveal.model_construct(**place, scores_micronats=scores, salt=self.any_digest())
             hidden, sent, message = secret.commitment, state.commitments, secret.commit()

@@ -68,7 +68,9 @@ def test_what_anybody_can_cause_without_end_is_not_read(make_stage: Callable[[],
     at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": stage.deployment.rounds}
     assert len(stage.rpc("eth_getLogs", at)) == 50
     assert not open_reader(stage.anvil.rpc_url, stage.deployment).events(before + 1, stage.block())
-    assert not stage.rpc("eth_getLogs", at | {"topics": [EventDecoder(stage.deployment).telling_topics]})
+    assert not stage.rpc(
+        "eth_getLogs", at | {"topics": [EventDecoder(stage.deployment).state_changing_topics]}
+    )
 
 
 def test_blocks_link_by_hash(played: World) -> None:

@@ -6,7 +6,7 @@ import subprocess
 
 from eth_utils.crypto import keccak
 
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
 from tests.support.paths import REPOSITORY
@@ -54,7 +54,7 @@ def test_every_command_of_the_document_works(story: Story) -> None:
         f"{proposer} opened what it had sealed",
         f"{view.voters[0]} revealed what it had committed to",
         "the context of Training binds the draw",
-        f"{proposer} proposed, signed by {address_of(first_key)}".lower(),
-        *(f"{story.stage.nodes[0]} was admitted by {address_of(key)}".lower() for key in FOUNDERS[:2]),
+        f"{proposer} proposed, signed by {derive_address(first_key)}".lower(),
+        *(f"{story.stage.nodes[0]} was admitted by {derive_address(key)}".lower() for key in FOUNDERS[:2]),
     ):
         assert sentence in done.stdout

@@ -15,8 +15,8 @@ from contracts.protocol import governance_actions
 from contracts.protocol.events import ActionExecuted, SignerRotated
 from contracts.protocol.messages import Rotation
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import ascending
-from contracts.protocol.signatures import address_of, sign
+from contracts.protocol.settlement import sort_addresses
+from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.views import calldata
 from tests.chain import lies
 from tests.chain.anvil import Anvil
@@ -79,7 +79,7 @@ def test_no_act_of_the_council_counts_without_an_order(stage: Stage) -> None:
 def test_a_forger_cannot_take_over_the_nodes_keys(stage: Stage) -> None:
     for node, key in zip(stage.nodes, FORGERS, strict=True):
         stage.rpc("anvil_setCode", node, SAYS_YES)
-        stage.send("Registry", "rotate", (node, address_of(key), 0, LATER_UNIX_S), b"")
+        stage.send("Registry", "rotate", (node, derive_address(key), 0, LATER_UNIX_S), b"")
         stage.key_of[node] = key
     assert stage.view(1, stage.play(1, stage.open_round(1), Acts())).phase is Phase.FINAL
     facts = facts_of(stage, 1)
@@ -132,7 +132,7 @@ def test_a_wallet_that_removes_its_code_spoils_no_verdict_for_ever(stage: Stage)
 
 def test_no_node_is_accused_of_what_is_not_proven(stage: Stage) -> None:
     for node, key in zip(stage.nodes, FORGERS, strict=True):
-        stage.rpc("anvil_setCode", address_of(stage.key_of[node]), SAYS_YES)
+        stage.rpc("anvil_setCode", derive_address(stage.key_of[node]), SAYS_YES)
         stage.key_of[node] = key
     stage.play(1, stage.open_round(1), Acts(broken=frozenset(stage.nodes)), until=Phase.COMMITTING)
     stage.play(1, 2, Acts(), until=Phase.ATTESTING)
@@ -141,7 +141,7 @@ def test_no_node_is_accused_of_what_is_not_proven(stage: Stage) -> None:
 
 
 def test_a_members_long_signature_spoils_no_order_that_others_signed(stage: Stage) -> None:
-    member, facts = address_of(FOUNDERS[2]), facts_of(stage, 1)
+    member, facts = derive_address(FOUNDERS[2]), facts_of(stage, 1)
     stage.rpc("anvil_setCode", member, SAYS_YES)
     expiry_unix_s = facts.blocks[facts.block].time_unix_s + 999
     action = governance_actions.GovernanceAction.draft(
@@ -191,7 +191,7 @@ def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> No
     removed, member, _ = FOUNDERS
     for keys in ((member,), (member, member), (member, removed)):
         signatures = tuple(sign(bytes.fromhex(action.digest[2:]), key) for key in keys)
-        forged = replace(action, signers=tuple(map(address_of, keys)), signatures=signatures)
+        forged = replace(action, signers=tuple(map(derive_address, keys)), signatures=signatures)
         wrong = wrong_in(story.stage, lies.with_events(facts, place, forged))
         assert (wrong.fact, wrong.found) == ("the valid signatures of the order NameHelper", "1")
 
@@ -206,7 +206,7 @@ def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
     stage.revoke(1, node)
     verdict = verify(stage, 1, signers=None)
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 2)
-    owner = f"wallet {GIVER} {address_of(stage.key_of[node])}"
+    owner = f"wallet {GIVER} {derive_address(stage.key_of[node])}"
     for text, more, fact in (
         (COUNCIL_LINE, owner, "the valid signatures of the order Pause"),
         (known(stage), f"{node} {GIVER}\n{owner}", "the signature of the revocation"),
@@ -231,7 +231,7 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
     assert wrong_in(forged, facts_of(forged, task)).fact == "the founding council"
 
     # It gives its members the real ones' names, and then calls these wallets.
-    theirs, ours = (ascending(map(address_of, keys)) for keys in (FORGERS, FOUNDERS))
+    theirs, ours = (sort_addresses(map(derive_address, keys)) for keys in (FORGERS, FOUNDERS))
     renamed = replacing({old.lower(): new.lower() for old, new in zip(theirs, ours, strict=True)})
 
     def as_wallets(request: dict[str, Any], result: Any) -> Any:
@@ -246,10 +246,10 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
     # It hands over to the real members, which takes no signature of theirs.
     for member in ours:
         forged.execute_action(governance_actions.SetMember(member=member, is_member=True, threshold=1))
-    forged.council = {address_of(FORGERS[-1]): FORGERS[-1]}
+    forged.council = {derive_address(FORGERS[-1]): FORGERS[-1]}
     for key, threshold in zip(FORGERS, (1, 1, 2), strict=True):
         forged.execute_action(
-            governance_actions.SetMember(member=address_of(key), is_member=False, threshold=threshold)
+            governance_actions.SetMember(member=derive_address(key), is_member=False, threshold=threshold)
         )
     facts = facts_of(forged, task)
     assert facts.events[-1].event == PINNED.council

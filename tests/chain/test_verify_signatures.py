@@ -14,7 +14,7 @@ from collegium.verify.verdict import Suspect
 from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, attesting_context, committing_context
-from contracts.protocol.signatures import address_of, new_private_key
+from contracts.protocol.signatures import derive_address, new_private_key
 from tests.chain.provider import Alter, tampering_proxy
 from tests.chain.stage import COUNCIL_LINE, Acts, Stage, adapter_file
 from tests.chain.story import Story
@@ -23,7 +23,7 @@ from tests.chain.test_verify import PINNED, facts_of, verify
 
 def known(stage: Stage) -> str:
     """A signers' file with the keys that the nodes have now."""
-    return "\n".join(f"{node} {address_of(key)}" for node, key in stage.key_of.items())
+    return "\n".join(f"{node} {derive_address(key)}" for node, key in stage.key_of.items())
 
 
 def replacing(words: dict[str, str]) -> Alter:
@@ -102,7 +102,7 @@ def test_keys_that_the_registry_made_up_are_named(make_stage: Callable[[], Stage
     """Whoever controls the endpoint can show a registry, and rounds, of its own."""
     stage = make_stage()
     task, _ = one_round(stage)
-    real = parse_signers("\n".join(f"{node} {address_of(new_private_key())}" for node in stage.nodes))
+    real = parse_signers("\n".join(f"{node} {derive_address(new_private_key())}" for node in stage.nodes))
     assert verify(stage, task, signers=parse_signers(known(stage))).ok
     wrong = verify(stage, task, signers=real).wrong
     assert wrong is not None
@@ -205,7 +205,7 @@ def test_an_endpoint_that_fails_is_named_without_its_secrets(story: Story) -> No
 
 
 def test_a_file_of_signers_has_a_council_or_nodes() -> None:
-    node, first, second = (address_of(new_private_key()) for _ in range(3))
+    node, first, second = (derive_address(new_private_key()) for _ in range(3))
     text = f"# from their letters\n\n{node} {first}  # Northern Hospitals\n{node.lower()}\t{second}\n"
     assert parse_signers(text) == PinnedSigners(nodes={node: {first, second}})
     assert parse_signers(f"council 1 {first} {second}") == parse_signers(

@@ -32,7 +32,7 @@ from contracts.adapter.manifest import Buffer
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved
 from contracts.protocol.governance_actions import CreateTask, Pause
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
 from tests.chain.lies import with_events
 from tests.chain.provider import AnswerWithError, tampering_proxy
@@ -42,7 +42,7 @@ from tests.chain.test_verify import PINNED, changed, facts_of, wrong_in
 from tests.chain.test_verify_endpoint import endpoint
 
 KEY, OTHER_KEY = RICH_KEYS
-VALIDATOR, OTHER = map(address_of, RICH_KEYS)
+VALIDATOR, OTHER = map(derive_address, RICH_KEYS)
 TASK = 1
 NOW = int(time.time())
 DEAD = "http://127.0.0.1:1"
@@ -266,7 +266,7 @@ def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
     approval = facts.events[-1].event
     assert isinstance(approval, Approved)
     made_up = with_events(facts, len(facts.events) - 1, replace(approval, signature="0x"))
-    wallets = frozenset({address_of(stage.key_of[stage.nodes[0]])})
+    wallets = frozenset({derive_address(stage.key_of[stage.nodes[0]])})
     wrong = wrong_in(stage, replace(made_up, wallets=wallets))
     assert (wrong.fact, wrong.suspect) == ("the task spec", "endpoint")
 

@@ -7,18 +7,18 @@ from functools import lru_cache
 from eth_utils.crypto import keccak
 from pydantic.alias_generators import to_snake
 
-from contracts.digests import digest_text
+from contracts.digests import format_digest
 from contracts.protocol import views
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event, RelaySkipped
 from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile
-from contracts.protocol.settlement import ascending
+from contracts.protocol.settlement import sort_addresses
 from tests.chain.evm import FUNDERS, EvmChain, Refused, error_selectors
 from tests.chain.reference import Reference, Task
 
 # Most views are asked the same, and answer the same, again and again.
 _calldata = lru_cache(maxsize=1024)(views.calldata)
-_decoded = lru_cache(maxsize=1024)(views.decoded)
+_decoded = lru_cache(maxsize=1024)(views.decode_result)
 
 
 class Twins:
@@ -44,7 +44,7 @@ class Twins:
     ) -> bool:
         signed = (action.target, action.call.calldata, action.salt, action.expiry_unix_s)
         data = views.calldata("Council", "execute", *signed, signers, signatures)
-        if signers == ascending(set(signers)):
+        if signers == sort_addresses(set(signers)):
             assert (
                 GovernanceActionFile.model_construct(
                     action=action, signatures=dict(zip(signers, signatures, strict=True))
@@ -63,7 +63,7 @@ class Twins:
                     getattr(self.reference, function)(*arguments)
                 except Refused as error:
                     skipped = RelaySkipped(
-                        index, digest_text(keccak(items[index])), error_selectors()[str(error)]
+                        index, format_digest(keccak(items[index])), error_selectors()[str(error)]
                     )
                     self.reference.events.append(skipped)
 

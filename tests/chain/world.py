@@ -29,7 +29,7 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.messages import ZERO_ADDRESS, Approval, Attestation, GroupConsent, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, aggregation_weights
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
@@ -67,7 +67,7 @@ INITIAL_ADAPTER = MANIFEST.encode(
     {"layer.a": np.zeros((2, 3), dtype=np.float32), "layer.b": np.zeros(4, dtype=np.float16)}
 )
 COUNCIL_KEYS = tuple("0x" + keccak(text=f"scripted member {index}").hex() for index in range(3))
-MEMBERS = tuple(address_of(key) for key in COUNCIL_KEYS)
+MEMBERS = tuple(derive_address(key) for key in COUNCIL_KEYS)
 THRESHOLD = 2
 PAYER_KEY, RELAYER_KEY = RICH_KEYS
 DEFAULT_TERMS = Terms(
@@ -195,15 +195,15 @@ class World:
             PAYER_KEY,
             MEMBERS,
             THRESHOLD,
-            helper=address_of(RELAYER_KEY),
+            helper=derive_address(RELAYER_KEY),
             min_phase_s=1,
-            test_token_holder=None if collateral is None else address_of(PAYER_KEY),
+            test_token_holder=None if collateral is None else derive_address(PAYER_KEY),
             collateral=collateral or 0,
         )
         nodes = []
         for index, group in enumerate(groups):
             key = "0x" + keccak(text=f"scripted node {index}").hex()
-            nodes.append(ScriptedNode(address_of(key), key, group))
+            nodes.append(ScriptedNode(derive_address(key), key, group))
         world = cls(anvil, folder, deployment, nodes)
         for node in nodes:
             world.admit(node.address, node.group)

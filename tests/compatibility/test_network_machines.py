@@ -56,7 +56,7 @@ class Consortium:
         letter = Invite.without_secret(
             network, self.url, self.rig.tls[0].read_text(), self.hub.world.deployment
         )
-        file.write_text(letter.text_with(secret), encoding="utf-16", newline="\r\n")
+        file.write_text(letter.to_json_with_secret(secret), encoding="utf-16", newline="\r\n")
         return file
 
     def carry_out(self, digest: str) -> GovernanceActionResponse:

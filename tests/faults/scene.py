@@ -20,7 +20,7 @@ from contracts.protocol.governance_actions import (
     GovernanceCall,
 )
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S, Terms
 from contracts.protocol.views import calldata
 from contracts.task import TaskSpec
@@ -274,9 +274,9 @@ def opened_scene(
         deployment = deploy(
             anvil.rpc_url,
             key,
-            [address_of(each) for each in COUNCIL_KEYS],
+            [derive_address(each) for each in COUNCIL_KEYS],
             THRESHOLD,
-            helper=address_of(key),
+            helper=derive_address(key),
             min_phase_s=1,
             test_token_holder=chain.outsider if pool else None,
         )

@@ -16,7 +16,7 @@ from eth_utils.crypto import keccak
 
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import GovernanceActionFile
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, Later, eventually
@@ -106,15 +106,15 @@ def test_an_api_whose_every_life_ends_early(opened: Scene) -> None:
 
 def admit(hub: Hub, group: int) -> str:
     """An admission is drafted, and signed by one member after the other; the order's digest."""
-    node = address_of(keccak(group))
+    node = derive_address(keccak(group))
     action = hub.post("/v1/nodes", {"node": node, "signer": node, "group": group, "name": f"new-{group}"})
     for key in COUNCIL_KEYS[:THRESHOLD]:
         signature = (
-            GovernanceActionFile.model_validate(action["file"]).signed(key).signatures[address_of(key)]
+            GovernanceActionFile.model_validate(action["file"]).signed(key).signatures[derive_address(key)]
         )
         hub.post(
             f"/v1/governance-actions/{action['action']}/signatures",
-            {"member": address_of(key), "signature": signature},
+            {"member": derive_address(key), "signature": signature},
         )
     return str(action["action"])
 

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
 from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
-from contracts.errors import InvalidAdapter
+from contracts.errors import InvalidAdapterError
 
 SHAPES = hnp.array_shapes(min_dims=1, max_dims=3, max_side=5)
 NAMES = st.text("abcxyzABC019_.-", min_size=1, max_size=12)
@@ -26,7 +26,7 @@ def tensor_sets(draw: st.DrawFn) -> dict[str, FloatArray]:
 
 @given(tensor_sets())
 def test_an_adapter_survives_its_file_bit_for_bit(tensors: dict[str, FloatArray]) -> None:
-    manifest = Manifest.of(tensors)
+    manifest = Manifest.from_tensors(tensors)
     data = manifest.encode(tensors)
     assert len(data) == manifest.file_bytes
     read = manifest.decode(data, digest=adapter_digest(data))
@@ -39,14 +39,14 @@ def test_an_adapter_survives_its_file_bit_for_bit(tensors: dict[str, FloatArray]
 @given(tensor_sets(), st.data())
 def test_no_two_files_are_the_same_adapter(tensors: dict[str, FloatArray], data: st.DataObject) -> None:
     """Another byte anywhere is either refused or another adapter: there is one file for each."""
-    manifest = Manifest.of(tensors)
+    manifest = Manifest.from_tensors(tensors)
     honest = manifest.encode(tensors)
     forged = bytearray(honest)
     place = data.draw(st.integers(0, len(forged) - 1))
     forged[place] ^= data.draw(st.integers(1, 255))
     try:
         read = manifest.decode(bytes(forged))
-    except InvalidAdapter:
+    except InvalidAdapterError:
         return
     assert manifest.encode(read) == bytes(forged) != honest
 
@@ -55,9 +55,9 @@ def test_no_two_files_are_the_same_adapter(tensors: dict[str, FloatArray], data:
 def test_bytes_of_a_stranger_are_refused_and_nothing_else_happens(
     tensors: dict[str, FloatArray], data: bytes
 ) -> None:
-    manifest = Manifest.of(tensors)
+    manifest = Manifest.from_tensors(tensors)
     try:
         read = manifest.decode(data)
-    except InvalidAdapter:
+    except InvalidAdapterError:
         return
     assert manifest.encode(read) == data

@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.aggregation import Contribution, aggregate
-from contracts.aggregation.inner_products import halved, of_factors, squared_distances
+from contracts.aggregation.inner_products import factor_gram_matrix, pairwise_sum, squared_distances
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.sorting import comparators
 from contracts.aggregation.spec import AggregationRule, Momentum, Nesterov
@@ -244,7 +244,7 @@ def test_the_tree_is_the_one_that_is_described(values: list[float]) -> None:
         first, second = layer[:half], layer[half:]
         waiting = first[len(second) :]
         layer = [a + b for a, b in zip(first, second, strict=False)] + waiting
-    assert halved(np.array(values)) == layer[0]
+    assert pairwise_sum(np.array(values)) == layer[0]
     assert math.isclose(layer[0], math.fsum(values), rel_tol=1e-9, abs_tol=1e-6)
 
 
@@ -252,7 +252,7 @@ def test_the_tree_is_the_one_that_is_described(values: list[float]) -> None:
 def test_distances_are_exact_where_the_numbers_allow(case: tuple[list[Contribution], Tensors]) -> None:
     contributions, parent = case
     adapters = [c.tensors for c in contributions]
-    products_NN = of_factors(adapters, parent)
+    products_NN = factor_gram_matrix(adapters, parent)
     expected = [[float(((vector(a) - vector(b)) ** 2).sum()) for b in adapters] for a in adapters]
     np.testing.assert_array_equal(squared_distances(products_NN), expected)
     lengths = [float(((vector(a) - vector(parent)) ** 2).sum()) for a in adapters]

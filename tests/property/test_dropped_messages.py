@@ -37,14 +37,14 @@ class Round:
 
     def play(self) -> tuple[Phase, str | None, set[str]]:
         """Return the closing phase, the attested digest, and the accepted proposers."""
-        opened = settlement.ascending(self.opened)
+        opened = settlement.sort_addresses(self.opened)
         reveals = {voter: [ballot[node] for node in opened] for voter, ballot in self.ballots.items()}
         if not settlement.is_majority(len(reveals), len(self.voters)):
             return Phase.ABORTED, None, set()
         tallies = settlement.tally(opened, self.voters, reveals, TOLERANCE)
         phase, digest = settlement.phase_after_tally(tallies, len(self.proposers)), None
         if phase is Phase.ATTESTING:
-            phase, digest = settlement.outcome(self.attestations.values(), len(self.voters))
+            phase, digest = settlement.decide_outcome(self.attestations.values(), len(self.voters))
         return phase, digest, {each.node for each in tallies if each.accepted and phase is Phase.FINAL}
 
     def with_ballots(self, voters: Sequence[str]) -> "Round":
@@ -132,9 +132,9 @@ def test_a_dropped_attestation_never_reverses_the_outcome(voters: int) -> None:
     kinds = (None, ("one", 0), ("one", -1), ("other", 0), ("other", -1))
     for sent in combinations_with_replacement(kinds, voters):
         arrived = [each for each in sent if each is not None]
-        before = settlement.outcome(arrived, voters)
+        before = settlement.decide_outcome(arrived, voters)
         for index in range(len(arrived)):
-            after = settlement.outcome(arrived[:index] + arrived[index + 1 :], voters)
+            after = settlement.decide_outcome(arrived[:index] + arrived[index + 1 :], voters)
             assert after in ((Phase.ABORTED, None), before)
 
 

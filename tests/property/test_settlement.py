@@ -36,14 +36,14 @@ def test_a_round_gives_no_more_than_it_has_in_whatever_order_messages_came(votes
         dict(reversed([*votes.reveals.items()])),
         votes.tolerance_micronats,
     )
-    earned = settlement.points(votes)
+    earned = settlement.compute_points(votes)
     assert sum(max(0, units) for units in earned.values()) <= settlement.ROUND_POINTS
-    assert settlement.points(backwards) == earned
+    assert settlement.compute_points(backwards) == earned
 
 
 @given(rounds())
 def test_only_a_refused_proposal_loses_points(votes: Votes) -> None:
-    in_debt = {node for node, units in settlement.points(votes).items() if units < 0}
+    in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
     assert in_debt <= {each.node for each in votes.decided if each.refused}
 
 
@@ -71,7 +71,7 @@ def test_a_minority_cannot_move_an_effect_beyond_the_honest_scores(
 def test_a_group_has_one_seat_and_two_roles_only_where_seats_are_few(
     groups: dict[str, int], number: int, proposers: int, voters: int
 ) -> None:
-    seats = settlement.seats(groups, number)
+    seats = settlement.assign_seats(groups, number)
     assert sorted(groups[node] for node in seats) == sorted(set(groups.values()))
     proposing, voting = settlement.draw(digest(number), seats, {}, proposers, voters)
     for drawn, most in ((proposing, proposers), (voting, voters), (proposing + voting, proposers + voters)):
@@ -81,7 +81,7 @@ def test_a_group_has_one_seat_and_two_roles_only_where_seats_are_few(
 @given(st.lists(st.integers(1, 1 << 96), max_size=4), st.lists(st.integers(-(10**6), 10**6), max_size=3))
 def test_all_that_was_funded_is_paid_but_for_rounding(parts: list[int], balances: list[int]) -> None:
     funded, earned = sum(parts), sum(max(0, balance) for balance in balances)
-    paid = [settlement.payout(funded, 3, balance) for balance in balances]
-    refunds = [settlement.refund(funded, 3, earned, part) for part in parts]
+    paid = [settlement.compute_payout(funded, 3, balance) for balance in balances]
+    refunds = [settlement.compute_refund(funded, 3, earned, part) for part in parts]
     assert 0 <= funded - sum(paid + refunds) <= len(paid + refunds)
     assert all(refund <= part for refund, part in zip(refunds, parts, strict=True))

@@ -11,7 +11,7 @@ from contracts.digests import ZERO_DIGEST
 from contracts.protocol import events
 from contracts.protocol.governance_actions import Pause
 from contracts.protocol.messages import Enrolment
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
 from orchestrator.audit.self_check import AuditSelfCheck
@@ -128,7 +128,7 @@ def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_
     """A network is invited, and asks to join."""
     with attempting(by(ADMIN, "invite_network")):
         secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
-    node = address_of(key)
+    node = derive_address(key)
     statement = Enrolment(
         node=node,
         signer=node,

@@ -27,7 +27,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import Terms
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
@@ -227,7 +227,7 @@ class Story:
 
     def seat_council(self) -> None:
         """Three members, of whom two must sign."""
-        self.happen(events.CouncilChanged(settlement.ascending(map(address_of, MEMBER_KEYS)), 2))
+        self.happen(events.CouncilChanged(settlement.sort_addresses(map(derive_address, MEMBER_KEYS)), 2))
 
     def approve(self, node: str) -> None:
         """A node approves the task."""
@@ -329,7 +329,7 @@ class Story:
         self.attest(number)
         faults = {voter: Fault.UNREVEALED for voter in VOTERS if voter not in scores}
         votes = settlement.Votes(PROPOSED, VOTERS, PROPOSED, scores, TERMS.tolerance_micronats)
-        self.close(number, Phase.FINAL, settlement.results(settlement.points(votes), faults))
+        self.close(number, Phase.FINAL, settlement.build_results(settlement.compute_points(votes), faults))
 
     def play_round(self, number: int, scores: settlement.Reveals = HONEST) -> None:
         """A whole round."""

@@ -31,7 +31,7 @@ from contracts.protocol import settlement
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import ProposalTally, Standing, ascending, is_majority
+from contracts.protocol.settlement import ProposalTally, Standing, is_majority, sort_addresses
 from contracts.protocol.terms import Terms
 from contracts.protocol.views import (
     AttestationView,
@@ -190,11 +190,11 @@ class SimRound:
                 self._enter(settlement.phase_after_tally(self.tallies.values(), len(self.proposers)))
             case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
                 said = [(each.aggregate_digest, each.score_micronats) for each in self.attestations.values()]
-                self._enter(settlement.outcome(said, len(self.voters))[0])
+                self._enter(settlement.decide_outcome(said, len(self.voters))[0])
 
     def _enter(self, phase: Phase) -> None:
         if phase.closed:
-            faults = settlement.faults(
+            faults = settlement.find_faults(
                 last_phase=self.phase,
                 proposers=self.proposers,
                 voters=self.voters,
@@ -204,12 +204,12 @@ class SimRound:
                 revealed=self.reveals,
                 tallies=self.tallies.values(),
             )
-            points = settlement.points(
+            points = settlement.compute_points(
                 settlement.Votes(
                     self.proposers, self.voters, self.openings, self._scores(), self.tolerance_micronats
                 )
             )
-            self.results = settlement.results(points if phase is Phase.FINAL else {}, faults)
+            self.results = settlement.build_results(points if phase is Phase.FINAL else {}, faults)
         self.phase = phase
         self.deadline_unix_s = 0 if phase.closed else int(self.clock.now_unix_s()) + PHASE_S
 
@@ -230,14 +230,14 @@ class SimRound:
             deadline_unix_s=self.deadline_unix_s,
             closed_unix_s=0,
             is_voided=False,
-            seats=ascending(self.nodes),
+            seats=sort_addresses(self.nodes),
             proposers=self.proposers,
             voters=self.voters,
             seals=tuple(
                 SealView(node, self.proposals[node].seal)
-                for node in ascending(self.proposals.keys() - self.openings.keys())
+                for node in sort_addresses(self.proposals.keys() - self.openings.keys())
             ),
-            proposals=tuple(self._proposal(node) for node in ascending(self.openings)),
+            proposals=tuple(self._proposal(node) for node in sort_addresses(self.openings)),
             votes=tuple(self._vote(node) for node in self.voters),
             attestations=tuple(
                 AttestationView(node, True, each.aggregate_digest, each.score_micronats)

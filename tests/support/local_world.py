@@ -78,8 +78,8 @@ def draft(**changes: Any) -> dict[str, Any]:
             "method": "lora",
             "rank": 4,
             "alpha": 8,
-            "modules": ["q_proj", "v_proj", "down_proj"],
-            "blocks": [2, 3],
+            "target_modules": ["q_proj", "v_proj", "down_proj"],
+            "layers_to_transform": [2, 3],
         },
         "data": {
             "kind": "choices",

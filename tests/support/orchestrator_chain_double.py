@@ -14,8 +14,8 @@ from contracts.digests import sha256_digest
 from contracts.protocol.events import CouncilChanged, Event
 from contracts.protocol.governance_actions import CreateTask, GovernanceCall
 from contracts.protocol.messages import Rotation
-from contracts.protocol.settlement import ascending
-from contracts.protocol.signatures import address_of
+from contracts.protocol.settlement import sort_addresses
+from contracts.protocol.signatures import derive_address
 from orchestrator.chain import ports as chain
 from orchestrator.chain.outbox.rules import call_kind, decode_call, encode_call
 from orchestrator.chain.ports import (
@@ -47,7 +47,7 @@ BLOCK_S = 1
 GAS = 21_000
 TIP_WEI = 8
 MAX_IN_A_BATCH = 3
-MEMBERS = ascending(map(address_of, COUNCIL_KEYS))
+MEMBERS = sort_addresses(map(derive_address, COUNCIL_KEYS))
 _FUNCTIONS = {
     "approval": "approve",
     "revocation": "revoke",
@@ -80,7 +80,7 @@ class _Contracts(Reference):
         """Raises Refused, and then nothing is changed but the events."""
         match call:
             case chain.ExecuteAction(file):
-                signers = ascending(file.signatures)
+                signers = sort_addresses(file.signatures)
                 self.execute(file.action, signers, tuple(file.signatures[each] for each in signers))
             case chain.AnchorEpoch(_, first, last):
                 behind = self.anchored[-1].last + 1 if self.anchored else first

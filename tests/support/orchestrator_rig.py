@@ -83,7 +83,7 @@ def tensors(value: float) -> dict[str, FloatArray]:
     }
 
 
-MANIFEST = Manifest.of(tensors(0.0))
+MANIFEST = Manifest.from_tensors(tensors(0.0))
 INITIAL_ADAPTER = MANIFEST.encode(tensors(0.0))
 REPORT = b'{"kind": "train"}'
 

@@ -19,7 +19,7 @@ from contracts.protocol.messages import Approval, Revocation, Rotation
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.protocol.terms import Terms
 from contracts.protocol.views import calldata
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
@@ -62,10 +62,10 @@ class TaskReview:
     def describe(self) -> str:
         """The purpose, the terms in ten sentences, and the amounts."""
         money = self.money
-        sentences = self.terms.sentences(f"{money.collateral:,} base units" if money else None)
+        sentences = self.terms.describe(f"{money.collateral:,} base units" if money else None)
         lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
         if self.spec.purpose is not None:
-            lines.append(f"Its purpose, in its author's words: {printable(self.spec.purpose)}")
+            lines.append(f"Its purpose, in its author's words: {sanitize_line(self.spec.purpose)}")
         lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
         if money:
             lines += [
@@ -104,7 +104,7 @@ class Member:
         )
 
     def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
-        """What there is to approve, if this node can. Raises InvalidTaskSpec, SetupError and OSError too."""
+        """What there is to approve, if this node can. Raises InvalidTaskSpecError, SetupError and OSError too."""
         facts = self.chain.task(task)
         if facts.is_over:
             raise NodeRefusalError(
@@ -134,7 +134,7 @@ class Member:
             )
         owner = self.chain.read(str, "Registry", "ownerOf", node.group)
         return TaskReview(
-            task, printable(spec.name), terms, money, spec, None if owner == self.address else owner
+            task, sanitize_line(spec.name), terms, money, spec, None if owner == self.address else owner
         )
 
     def approve(

@@ -7,9 +7,9 @@ import httpx
 from collegium.client.session import Session, parse_response
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.api.identity import ChallengeResponse, TokenSecretResponse
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.sign_in import SignIn, domain_of
+from contracts.protocol.sign_in import SignIn, parse_domain
 from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
 
@@ -31,12 +31,14 @@ def sign_in(
     """
     with Session(url, None, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
         challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
-        if domain_of(challenge.url) != domain_of(url):
+        if parse_domain(challenge.url) != parse_domain(url):
             raise NodeRefusalError(
-                "wrong_domain", f"the hub at {domain_of(url)} calls itself {domain_of(challenge.url)}"
+                "wrong_domain", f"the hub at {parse_domain(url)} calls itself {parse_domain(challenge.url)}"
             )
         if abs(ahead_s := time.time() - challenge.issued_unix_s) > MAX_CLOCK_SKEW_S:
-            raise NodeRefusalError("wrong_time", describe_clock_skew(f"the hub at {domain_of(url)}", ahead_s))
+            raise NodeRefusalError(
+                "wrong_time", describe_clock_skew(f"the hub at {parse_domain(url)}", ahead_s)
+            )
         try:
             message = SignIn(
                 url=url,
@@ -48,7 +50,7 @@ def sign_in(
                 issued_unix_s=challenge.issued_unix_s,
                 expires_unix_s=challenge.expires_unix_s,
             )
-        except InvalidMessage as error:
+        except InvalidMessageError as error:
             raise NodeRefusalError("bad_challenge", str(error)) from error
         body = {"nonce": challenge.nonce, "signature": message.sign(key.reveal())}
         return parse_response(TokenSecretResponse, hub.post("/v1/sign-in/tokens", body)).secret

@@ -16,7 +16,7 @@ from collegium.system.clock import Clock, SystemClock
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from tier_global.cli.hub_link import request_token
 from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.keys import read_key
@@ -68,7 +68,7 @@ class StatusReporter:
             self._backoff_s = POLL_INTERVAL_S
         except (HubError, TierGlobalError, ProtocolError, OSError) as error:
             why = error.detail if isinstance(error, InnerJobError) else str(error)
-            log.warning("the node's status is not declared: %s", shown(why))
+            log.warning("the node's status is not declared: %s", sanitize_excerpt(why))
             self._reported = None
             if isinstance(error, HubError) and error.status == HTTPStatus.UNAUTHORIZED:
                 self._sign_in_at_s = now_s

@@ -65,4 +65,4 @@ class AbsenceReporter:
         recorded = self._reasons.get((node, phase))
         if recorded is not None and (is_connected or recorded is not AbsenceReason.NODE_FAILED):
             return recorded
-        return AbsenceReason.NO_ANSWER if is_connected else AbsenceReason.NOT_CONNECTED
+        return AbsenceReason.NO_REPLY if is_connected else AbsenceReason.NOT_CONNECTED

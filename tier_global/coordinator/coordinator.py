@@ -317,7 +317,7 @@ class Coordinator:
             # Its grant may have ended, or be one that a restored hub does not know.
             self._grants.pop(node, None)
             self._aggregates.recheck_parent()
-        self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.of_code(code))
+        self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.from_code(code))
         # A node that is itself, and says that it is not the one, sees an older chain than we do.
         # Work that was not done in time ends when little is left; before, only a clock can be wrong.
         is_early = code == "too_late" and self._left_s() > DELIVERY_MARGIN_S

@@ -11,7 +11,7 @@ from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.clock import Clock
 from collegium.system.retry import Backoff
 from contracts.api.rounds import RoundResponse
-from contracts.errors import InvalidMessage, ProtocolError
+from contracts.errors import InvalidMessageError, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Domain
 from tier_global.coordinator.absences import AbsenceReporter
@@ -138,7 +138,7 @@ class Relay:
                 self._backoff.record_failure((node, stage))
             else:
                 self._refused.add((node, stage))
-            self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.ANSWER_REFUSED)
+            self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.REPLY_REJECTED)
         else:
             log.info("%s: the answer of %s is handed in", stage, node)
             self._submitted[node, stage] = (entry, self._clock.monotonic_s())
@@ -148,7 +148,7 @@ class Relay:
             raise HubRejectedError(f"{entry.node} is not a node", 404, "unknown_node")
         signed = check_reply(entry.reply, entry.node, view, self._domain)
         if signed is not None and not self._signers.has_signed(entry.node, *signed):
-            raise InvalidMessage(f"the signature is not by the signing key of {entry.node}")
+            raise InvalidMessageError(f"the signature is not by the signing key of {entry.node}")
 
     def _send(self, reply: Reply) -> None:
         match reply:

@@ -7,12 +7,12 @@ costs no gas and its node is named in the log.
 """
 
 from contracts.api.rounds import RoundResponse
-from contracts.errors import InvalidMessage, WrongParent
+from contracts.errors import InvalidMessageError, UnchangedAdapterError
 from contracts.protocol.messages import Attestation, Commit, Domain, Opening, Proposal, Reveal
 from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Reply, RevealReply, TrainReply
 
 
-class WrongContextError(InvalidMessage):
+class WrongContextError(InvalidMessageError):
     """The node answered in another state of the chain than the round is in."""
 
     code = "wrong_context"
@@ -28,7 +28,9 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
         case TrainReply():
             _check_message(reply.proposal, node, view)
             if reply.opening.proposal(view.parent_digest) != reply.proposal:
-                raise InvalidMessage(f"the seal of {node} is not that of its opening and the round's parent")
+                raise InvalidMessageError(
+                    f"the seal of {node} is not that of its opening and the round's parent"
+                )
             _check_opening(reply.opening, view)
             return reply.proposal.digest(domain), reply.signature
         case OpenReply():
@@ -41,28 +43,30 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
         case RevealReply():
             _check_message(reply.reveal, node, view)
             if len(reply.reveal.scores_micronats) != len(view.proposals):
-                raise InvalidMessage(f"a reveal has one score for each of {len(view.proposals)} proposals")
+                raise InvalidMessageError(
+                    f"a reveal has one score for each of {len(view.proposals)} proposals"
+                )
             return None
         case AttestReply():
             _check_message(reply.attestation, node, view)
             return reply.attestation.digest(domain), reply.signature
         case _:
-            raise InvalidMessage(f"a reply of kind {reply.stage} holds no message")
+            raise InvalidMessageError(f"a reply of kind {reply.stage} holds no message")
 
 
 def _check_message(
     message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundResponse
 ) -> None:
     if message.node != node:
-        raise InvalidMessage(f"{node} answers with a message of {message.node}")
+        raise InvalidMessageError(f"{node} answers with a message of {message.node}")
     if (message.task, message.round) != (view.task, view.round):
-        raise InvalidMessage(f"the message is for round {message.round} of task {message.task}")
+        raise InvalidMessageError(f"the message is for round {message.round} of task {message.task}")
     if message.context != view.context:
         raise WrongContextError("the message's context is not the round's")
     if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
-        raise InvalidMessage(f"{node} was not drawn for this")
+        raise InvalidMessageError(f"{node} was not drawn for this")
 
 
 def _check_opening(opening: Opening, view: RoundResponse) -> None:
     if opening.adapter_digest == view.parent_digest:
-        raise WrongParent(f"{opening.node} proposes the parent itself")
+        raise UnchangedAdapterError(f"{opening.node} proposes the parent itself")

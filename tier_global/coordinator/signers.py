@@ -7,8 +7,8 @@ the orchestrator does.
 from collections.abc import Mapping
 from typing import Protocol
 
-from contracts.digests import digest_text
-from contracts.errors import InvalidMessage
+from contracts.digests import format_digest
+from contracts.errors import InvalidMessageError
 from contracts.protocol.signatures import recover_signer
 
 
@@ -46,7 +46,7 @@ class SignatureVerifier:
         self._known = self._directory.signers()
         if self._is_signing_key(node, recovered):
             return True
-        return self._directory.accepts(node, digest_text(digest), signature)
+        return self._directory.accepts(node, format_digest(digest), signature)
 
     def _is_signing_key(self, node: str, account: str | None) -> bool:
         return account is not None and account == self._known.get(node, "").lower()
@@ -55,5 +55,5 @@ class SignatureVerifier:
 def _try_recover(digest: bytes, signature: str) -> str | None:
     try:
         return recover_signer(digest, signature).lower()
-    except InvalidMessage:
+    except InvalidMessageError:
         return None

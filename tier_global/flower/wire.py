@@ -9,7 +9,7 @@ from typing import TypeVar
 from flwr.app import ConfigRecord, RecordDict
 from pydantic import TypeAdapter, ValidationError
 
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import Reply, Request
 
@@ -54,4 +54,4 @@ def _decode(records: RecordDict, adapter: TypeAdapter[Message]) -> Message:
     try:
         return adapter.validate_json(text)
     except ValidationError as error:
-        raise MalformedMessageError(first_fault(error, "the message")) from error
+        raise MalformedMessageError(describe_validation_error(error, "the message")) from error

@@ -3,7 +3,7 @@
 import logging
 from collections import Counter
 
-from contracts.sanitize import printable, shortened
+from contracts.sanitize import sanitize_line, truncate_middle
 
 _MAX_LOGGED_CHARACTERS = 1_000
 MAX_LOGS_PER_MINUTE = 100
@@ -20,7 +20,10 @@ class LogRateLimitFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Whether the entry is written; it is cut first."""
-        record.msg, record.args = printable(shortened(record.getMessage(), _MAX_LOGGED_CHARACTERS)), ()
+        record.msg, record.args = (
+            sanitize_line(truncate_middle(record.getMessage(), _MAX_LOGGED_CHARACTERS)),
+            (),
+        )
         minute = int(record.created // 60)
         if minute != self._minute:
             self._minute = minute

@@ -23,7 +23,7 @@ from contracts.api.status import STATUS_FILE, NetworkStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.heartbeat import read_untrusted_file, save_heartbeats
@@ -140,7 +140,9 @@ class InnerProcess:
             except InnerJobError as error:
                 return [failed("hospitals", f"{error.detail}; the log is {self._log_file}")]
             except (OSError, ValidationError) as error:
-                return [failed("hospitals", f"the inner tier gives no answer: {shown(str(error))}")]
+                return [
+                    failed("hospitals", f"the inner tier gives no answer: {sanitize_excerpt(str(error))}")
+                ]
 
     def status(self, out: Path) -> NetworkStatus:
         """Who is connected now, and when certificates end. Raises InnerJobError."""

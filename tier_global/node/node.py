@@ -21,9 +21,9 @@ from typing import Any
 
 from collegium.client.errors import HubError
 from collegium.system.clock import Clock
-from contracts.aggregation.spec import weights_of
+from contracts.aggregation.spec import get_weighting
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapter, ProtocolError
+from contracts.errors import InvalidAdapterError, ProtocolError
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.protocol.settlement import is_majority
@@ -151,7 +151,7 @@ class Node:
             "%s, round %d of task %d, refused (%s): %s", stage, request.round, request.task, code, detail
         )
         # Not what is wrong with the question.
-        if AbsenceReason.of_code(code) is not AbsenceReason.REFUSED:
+        if AbsenceReason.from_code(code) is not AbsenceReason.REFUSED:
             with _ignore_database_errors():
                 self._database.record_failure(request.task, request.round, stage, code, detail)
         return RefusalReply(task=request.task, round=request.round, code=code, reason=reason[:500])
@@ -229,7 +229,7 @@ class Node:
         try:
             work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
-        except (InvalidAdapter, UnicodeDecodeError) as error:
+        except (InvalidAdapterError, UnicodeDecodeError) as error:
             raise InnerJobError(f"the network's own adapter or report is not usable: {error}") from error
         opening = Opening(
             node=self._address,
@@ -376,7 +376,7 @@ def _require_final_weights(spec: TaskSpec, view: RoundView) -> None:
     A missing score moves an effect towards 0. The contracts do not know the aggregation rule, so it is the
     voters who let such a round abort.
     """
-    if weights_of(spec.aggregation) == "equal":
+    if get_weighting(spec.aggregation) == "equal":
         return
     for index, proposal in enumerate(view.proposals):
         ballots = [each for each in view.votes if each.node != proposal.node]

@@ -13,7 +13,7 @@ from collegium.chain.logs import Log, iter_log_ranges
 from collegium.chain.values import parse_bytes, parse_quantity
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.views import InvalidView, NodeView, RoundView, TaskView, Views
+from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView, Views
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
@@ -97,7 +97,7 @@ def translate_chain_errors() -> Iterator[None]:
     """In the block, what goes wrong with the chain is ChainUnavailableError."""
     try:
         yield
-    except (ChainError, InvalidView) as error:
+    except (ChainError, InvalidViewError) as error:
         raise ChainUnavailableError(str(error)) from error
 
 

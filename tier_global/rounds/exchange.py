@@ -21,10 +21,10 @@ from contracts.protocol.messages import (
     Signature,
     TaskNumber,
 )
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
-ReasonText = Annotated[str, Field(max_length=500), AfterValidator(printable)]
+ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
 """For a person to read. They go into logs and onto pages."""
 ByteCount = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]

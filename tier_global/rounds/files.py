@@ -12,7 +12,7 @@ from typing import Protocol
 from collegium.client.errors import HubRejectedError
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, partial_path
 from contracts.adapter.adapter_file import FileTensors, write_tensors
-from contracts.adapter.manifest import Manifest, Named
+from contracts.adapter.manifest import Manifest, NamedTensor
 from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -72,15 +72,15 @@ class RoundFiles:
         return path
 
     def spec(self, digest: str) -> TaskSpec:
-        """A task's spec. Raises InvalidTaskSpec."""
+        """A task's spec. Raises InvalidTaskSpecError."""
         return TaskSpec.parse(self.path(digest, MAX_SPEC_BYTES).read_bytes())
 
     def parent(self, spec: TaskSpec, digest: str) -> Parent:
-        """A round's parent. Raises InvalidAdapter."""
+        """A round's parent. Raises InvalidAdapterError."""
         return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
     def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
-        """A proposal's tensors. Raises InvalidAdapter."""
+        """A proposal's tensors. Raises InvalidAdapterError."""
         # As large as the hub takes it from a proposer: what is no adapter is seen to be none.
         return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
 
@@ -91,8 +91,8 @@ class RoundFiles:
         self._checked.add(digest)
         return digest
 
-    def write_adapter(self, manifest: Manifest, tensors: Iterable[Named]) -> str:
-        """Put the canonical file of tensors here; its digest. Raises InvalidAdapter."""
+    def write_adapter(self, manifest: Manifest, tensors: Iterable[NamedTensor]) -> str:
+        """Put the canonical file of tensors here; its digest. Raises InvalidAdapterError."""
         temporary = partial_path(self._folder / "new")
         try:
             write_tensors(manifest, tensors, temporary)

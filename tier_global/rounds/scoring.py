@@ -21,10 +21,10 @@ from fractions import Fraction
 import numpy as np
 
 from contracts.adapter.manifest import Manifest, Tensors
-from contracts.aggregation import Contribution, aggregate_in_turn
+from contracts.aggregation import Contribution, iter_aggregate
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalResponse
-from contracts.errors import InvalidAdapter
+from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import aggregation_weights
 from contracts.protocol.views import ProposalView
@@ -94,7 +94,7 @@ def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest
     except RoundFileMissingError as missing:
         log.warning("the adapter of %s: %s", node, missing)
         return ProposalEntry(node, digest, None, UNAVAILABLE_SCORE)
-    except InvalidAdapter:
+    except InvalidAdapterError:
         return ProposalEntry(node, digest, None, BROKEN_SCORE)
     return ProposalEntry(node, digest, Contribution(node=node, digest=digest, tensors=tensors), None)
 
@@ -105,7 +105,7 @@ def write_next_parent(
     """Make the next parent's file of the accepted proposals, with the weights of their effects; its digest.
 
     Raises:
-        InvalidAdapter: one of them breaks the manifest, or the aggregate is not finite.
+        InvalidAdapterError: one of them breaks the manifest, or the aggregate is not finite.
         HubError: a file is not to be had.
     """
     weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
@@ -235,7 +235,7 @@ class _Comparison:
                 continue
             try:
                 digest = self._write_aggregate(subset)
-            except InvalidAdapter:
+            except InvalidAdapterError:
                 self._digests[subset] = None
             else:
                 self._digests[subset] = candidates.setdefault(digest, Candidate(name, digest)).digest
@@ -247,7 +247,7 @@ class _Comparison:
     def _write_aggregate(self, indices: _Indices) -> str:
         """An aggregate's file, by the task's rule alone: an outer optimiser adds the same to each."""
         contributions = [self._usable[index] for index in sorted(indices)]
-        tensors = aggregate_in_turn(self._spec.aggregation, contributions, parent=self._parent.adapter)
+        tensors = iter_aggregate(self._spec.aggregation, contributions, parent=self._parent.adapter)
         return self._files.write_adapter(self._spec.manifest, tensors)
 
     def _run_jobs(self, candidates: Sequence[Candidate]) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Self
 
 from collegium.system.clock import Clock
-from contracts.digests import digest_text
+from contracts.digests import format_digest
 from contracts.protocol.messages import Commit, Domain, Proposal
 from contracts.protocol.phase import Phase
 from tier_global.errors import NodeRefusalError
@@ -93,7 +93,7 @@ class ValidatingSigner:
     def sign(self, message: RoundMessage) -> str:
         """Sign a message that the rules permit. Raises NodeRefusalError, ChainUnavailableError."""
         self._validate(message)
-        digest = digest_text(message.digest(self._domain))
+        digest = format_digest(message.digest(self._domain))
         try:
             stored = self._signature_log.store(message, digest)
         except sqlite3.Error as error:

@@ -14,7 +14,7 @@ from flwr.app import Message, MessageType
 from flwr.serverapp import Grid
 
 from collegium.system.clock import Clock
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.errors import MalformedMessageError
 from tier_global.flower.wire import decode_reply, encode
@@ -99,7 +99,7 @@ def _to_delivery(message_id: str, reply: Message | MalformedMessageError) -> Del
     if isinstance(reply, MalformedMessageError):
         return Delivery(message_id, None, str(reply))
     if reply.has_error():
-        reason = shown(reply.error.reason or "")
+        reason = sanitize_excerpt(reply.error.reason or "")
         return Delivery(message_id, None, f"Flower error {reply.error.code}: {reason}")
     try:
         return Delivery(message_id, decode_reply(reply.content))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from contracts.sanitize import readable
+from contracts.sanitize import sanitize_text
 from tier_local.cli.common import JsonOption, handle_errors, print_result, progress_bars
 from tier_local.cli.data import ColumnOption
 from tier_local.errors import InvalidInputError
@@ -155,7 +155,7 @@ def chat(
             for name, talk in talks.items():
                 if len(talks) > 1:
                     typer.secho(f"{name}: ", bold=True, nl=False)
-                talk.send(question, lambda text: typer.echo(readable(text), nl=False))
+                talk.send(question, lambda text: typer.echo(sanitize_text(text), nl=False))
                 typer.echo()
 
 
@@ -234,7 +234,7 @@ def _format_report(report: "EvaluationReport") -> str:
         lines += ["", f"question: {shown.prompt}", f"in the file: {shown.reference}"]
         lines += [f"{name}: {text}" for name, text in shown.completions.items()]
     # Models say what others taught them.
-    return readable("\n".join(lines))
+    return sanitize_text("\n".join(lines))
 
 
 def _format_interval(found: "Interval", sign: str = "") -> str:

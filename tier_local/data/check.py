@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from collegium.system.files import atomic_writer
-from contracts.sanitize import readable
+from contracts.sanitize import sanitize_text
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Layout
 from tier_local.data.row_files import RowFile
@@ -142,7 +142,7 @@ class DataChecker:
         for start, end in pairwise([0, *changes, len(tokens)]):
             text = self._tokenizer.decode(tokens[start:end], clean_up_tokenization_spaces=False)
             parts.append(f"⟦{text}⟧" if loss_mask[start] else text)
-        return readable("".join(parts))
+        return sanitize_text("".join(parts))
 
     def _add(self, result: CheckResult, line: bytes) -> None:
         record = self._reader.record(line)

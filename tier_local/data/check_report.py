@@ -5,7 +5,7 @@ from typing import Any
 
 import numpy as np
 
-from contracts.task.data import ChatData, ChoicesData, strata_of
+from contracts.task.data import ChatData, ChoicesData, get_strata
 from tier_local.data.check import CheckResult
 from tier_local.data.layouts import Layout
 from tier_local.data.row_files import RowFile
@@ -23,7 +23,7 @@ def build_check_report(
     strata_N = np.array(result.strata, dtype=np.int64)
     heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
     strata = []
-    for number, name in enumerate(strata_of(data)):
+    for number, name in enumerate(get_strata(data)):
         records, held_out = int((strata_N == number).sum()), int(heldout_N[strata_N == number].sum())
         written = {} if split is None else {"training": records - held_out, "heldout": held_out}
         strata.append({"name": name, "records": records, **written})

@@ -239,8 +239,8 @@ precision = "{preset.precision}"
 method = "lora"
 rank = 16
 alpha = 32
-modules = "all_linear"
-blocks = "all"
+target_modules = "all_linear"
+layers_to_transform = "all"
 
 [data]
 {_data_lines(data)}

@@ -15,7 +15,7 @@ from pathlib import Path
 from string import ascii_uppercase
 from typing import Any
 
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
 from tier_local.data.multiple_choice import OptionParser, format_question, infer_option_parser, match_letter
@@ -117,7 +117,11 @@ class Layout:
 
     def __str__(self) -> str:
         columns = (f"{field}={','.join(names)}" for field, names in self.columns.items())
-        unused = f", not used: {', '.join(map(shown, self.unused[:_SHOWN_UNUSED]))}" if self.unused else ""
+        unused = (
+            f", not used: {', '.join(map(sanitize_excerpt, self.unused[:_SHOWN_UNUSED]))}"
+            if self.unused
+            else ""
+        )
         return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:

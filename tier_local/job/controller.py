@@ -25,9 +25,9 @@ from nvflare.app_common.workflows.model_controller import ModelController
 from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
-from contracts.task.parent import adapter_of
+from contracts.task.parent import extract_adapter
 from tier_local.errors import (
     PROCESS_KILLED_MESSAGE,
     ExitCode,
@@ -144,7 +144,9 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                         )
                     elif (failure := decode_failure(metas[site])) is not None:
                         rule = decode_refusal_rule(metas[site])
-                        yield DryRunFailure(site=site, kind=kind, message=shown(failure[1]), rule=rule)
+                        yield DryRunFailure(
+                            site=site, kind=kind, message=sanitize_excerpt(failure[1]), rule=rule
+                        )
 
     def _collect_replies(
         self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path
@@ -242,7 +244,7 @@ def _publish_adapters(
 
 def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
     """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
-    return adapter_of(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
+    return extract_adapter(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
 def _site_name(response: FLModel) -> str:

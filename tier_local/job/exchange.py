@@ -18,7 +18,7 @@ from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from tier_local.errors import (
     ExitCode,
     InnerRoundError,
@@ -191,7 +191,9 @@ class SiteFile(_JsonFile):
         except OSError as error:
             raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
         except ValidationError as error:
-            raise InvalidInputError(f"site file {path}: {first_fault(error, 'the file')}") from error
+            raise InvalidInputError(
+                f"site file {path}: {describe_validation_error(error, 'the file')}"
+            ) from error
 
 
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"

@@ -17,7 +17,7 @@ from contracts.aggregation.mean import mean
 from contracts.aggregation.refit import refit
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
-from contracts.task.data import strata_of
+from contracts.task.data import get_strata
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import (
     JobFile,
@@ -38,12 +38,12 @@ class StoredAdapter(Mapping[str, FloatArray]):
         """The file is this object's.
 
         Raises:
-            InvalidAdapter, NotSafetensors, NotCanonical: as ``Manifest.decode``.
+            InvalidAdapterError, NotSafetensorsError, NonCanonicalFileError: as ``Manifest.decode``.
         """
         self._file = file
         self._specs = {tensor.name: tensor for tensor in manifest.tensors}
         self._starts_bytes: dict[str, int] = {}
-        head = manifest.head()
+        head = manifest.file_header()
         end = len(head)
         for tensor in manifest.tensors:
             self._starts_bytes[tensor.name] = end
@@ -106,18 +106,18 @@ def fetch_reply(
 def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
     if reply.sums.keys() != job.adapters.keys():
         raise JobFailedError("the answer does not have the sums of the job's adapters")
-    return {name: sums.to_stratum_sums(len(strata_of(spec.data))) for name, sums in reply.sums.items()}
+    return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}
 
 
 def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
     """Write the canonical file of the mean, in the space of the task's rule, one tensor or module at a time.
 
     Raises:
-        NotFinite: the mean holds NaN or an infinity.
+        NonFiniteError: the mean holds NaN or an infinity.
     """
     tensors: Iterator[tuple[str, FloatArray]]
     if spec.aggregation.space == "factors":
         tensors = (mean([{name: adapter[name]} for adapter in adapters]).popitem() for name in sorted(parent))
     else:
         tensors = refit(adapters, [1 / len(adapters)] * len(adapters), parent)
-    into.writelines(spec.manifest.pieces_as_made(lambda _: next(tensors)[1]))
+    into.writelines(spec.manifest.iter_chunks_lazily(lambda _: next(tensors)[1]))

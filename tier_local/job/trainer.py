@@ -19,7 +19,7 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
-from contracts.task.data import strata_of
+from contracts.task.data import get_strata
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import (
@@ -219,7 +219,7 @@ class _SiteJob:
         assert self._learner is not None
         if not selected:
             # No refusal, so that the network can still vote with its other hospitals.
-            empty = StratumSums.zeros(len(strata_of(self._spec.data)))
+            empty = StratumSums.zeros(len(get_strata(self._spec.data)))
             return SiteResult(sums=dict.fromkeys(self._adapters, empty))
         progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._enforcer)
         examples = [encoded.examples[index] for index in selected]

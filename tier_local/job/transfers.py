@@ -49,12 +49,12 @@ def publish_adapter(
     """Let others fetch the adapter; its canonical file lies in the folder.
 
     Raises:
-        InvalidAdapter: as ``Manifest.check``.
+        InvalidAdapterError: as ``Manifest.check``.
         OSError: there is no room for it.
     """
     # Without a name: of a process that is killed nothing stays.
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
-    file.writelines(manifest.pieces(adapter))
+    file.writelines(manifest.iter_chunks(adapter))
     return transport.publish(file)
 
 
@@ -69,7 +69,7 @@ def fetch_adapter(
 
     Raises:
         JobFailedError: as ``FileTransport.fetch``.
-        DigestMismatch, InvalidAdapter, NotSafetensors, NotCanonical: as ``Manifest.decode``.
+        AdapterDigestMismatchError, InvalidAdapterError, NotSafetensorsError, NonCanonicalFileError: as ``Manifest.decode``.
         OSError: there is no room for it.
     """
     with tempfile.TemporaryFile(dir=folder) as file:

@@ -27,7 +27,7 @@ from nvflare.private.admin_defs import MsgHeader, error_reply
 from nvflare.private.admin_defs import ReturnCode as OrderReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
-from contracts.sanitize import printable, shortened, shown
+from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
 from tier_local.nvflare_patches.admin_commands import check_admin_command
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
@@ -211,8 +211,8 @@ def _sanitize_audit_fields(add_event: Callable[..., str]) -> Callable[..., str]:
 
     @functools.wraps(add_event)
     def wrapper(auditor: Any, *args: Any, **kwargs: Any) -> str:
-        short = {name: shown(str(field or "")) for name, field in kwargs.items()}
-        return add_event(auditor, *(shown(str(field or "")) for field in args), **short)
+        short = {name: sanitize_excerpt(str(field or "")) for name, field in kwargs.items()}
+        return add_event(auditor, *(sanitize_excerpt(str(field or "")) for field in args), **short)
 
     return wrapper
 
@@ -242,7 +242,7 @@ def _redact_admin_error(reply: Any) -> Any:
     if isinstance(admin_reply, AdminMessage):
         mark = f"{ERROR_MSG_PREFIX}: " if str(admin_reply.body).startswith(ERROR_MSG_PREFIX) else ""
         if mark or admin_reply.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
-            _log.warning("an order failed: %s", shortened(printable(str(admin_reply.body))))
+            _log.warning("an order failed: %s", truncate_middle(sanitize_line(str(admin_reply.body))))
             admin_reply.body = f"{mark}the site's own log says why"
     return reply
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write, atomic_writer
 from contracts.digests import is_digest
-from contracts.errors import InvalidTaskSpec
+from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import InvalidInputError
 from tier_local.files import keep_newest, list_newest_first, locked_folder, read_user_text, sync_folder
@@ -26,7 +26,7 @@ def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
     """Store a spec that the network sent, as the newest offer. Only the newest `MAX_OFFERED_TASKS` are kept.
 
     Raises:
-        InvalidTaskSpec: The spec's canonical form is too large.
+        InvalidTaskSpecError: The spec's canonical form is too large.
         OSError: The state folder cannot be written.
     """
     folder = state_folder / OFFERED_TASKS_FOLDER
@@ -97,7 +97,7 @@ def revoke_task(policy_file: Path, digest: str) -> None:
 def _read_offered_task(file: Path) -> TaskSpec:
     try:
         return TaskSpec.parse(read_user_text(file, "the offered task", MAX_SPEC_BYTES).encode())
-    except InvalidTaskSpec as error:
+    except InvalidTaskSpecError as error:
         raise InvalidInputError(f"the offered task {file} is damaged ({error}); delete that file") from error
 
 

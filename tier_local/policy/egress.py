@@ -24,7 +24,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from collegium.system.files import atomic_write
 from contracts.audit.hash_chain import (
-    MAX_EXACT,
+    MAX_SAFE_INTEGER,
     ChainedRow,
     Tampering,
     check_chain,
@@ -32,7 +32,7 @@ from contracts.audit.hash_chain import (
     next_previous_hash,
 )
 from contracts.digests import Digest
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from tier_local.errors import PolicyRefusalError
 from tier_local.files import sync_folder
 from tier_local.rules import Rule
@@ -41,7 +41,7 @@ LOG_FILE = "egress.jsonl"
 HEAD_FILE = "head.json"
 _LOCK_FILE = "lock"
 
-_Count = Annotated[int, Field(ge=0, le=MAX_EXACT)]
+_Count = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 _Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
 
@@ -83,7 +83,7 @@ class TrainingEvent(_Entry):
     """Training that was begun."""
 
     kind: Literal["training"] = "training"
-    steps: Annotated[int, Field(ge=1, le=MAX_EXACT)]
+    steps: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
 
 
 class EgressEvent(_Entry):
@@ -107,7 +107,7 @@ class EgressRow(ChainedRow):
 class _Head(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    number: Annotated[int, Field(ge=1, le=MAX_EXACT)]
+    number: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
     hash: Digest
 
 
@@ -236,7 +236,7 @@ def _parse_rows(data: bytes) -> Iterator[EgressRow]:
         try:
             yield EgressRow.model_validate_json(line)
         except ValidationError as error:
-            fault = first_fault(error, "the line")
+            fault = describe_validation_error(error, "the line")
             raise ValueError(f"{LOG_FILE} line {number} is not a row: {fault}") from None
 
 

@@ -19,7 +19,7 @@ import rfc8785
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import EgressSummary
-from contracts.digests import ZERO_DIGEST, digest_text, sha256_digest
+from contracts.digests import ZERO_DIGEST, format_digest, sha256_digest
 from contracts.task import TaskSpec
 from tier_local.errors import (
     InnerRoundError,
@@ -550,9 +550,9 @@ def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
     if result.adapter is not None:
         # Piece by piece: with full fine-tuning this is as large as the model.
         hashed = hashlib.sha256()
-        for chunk in spec.manifest.pieces(result.adapter):
+        for chunk in spec.manifest.iter_chunks(result.adapter):
             hashed.update(chunk)
-        size_bytes, digest = spec.manifest.file_bytes, digest_text(hashed.digest())
+        size_bytes, digest = spec.manifest.file_bytes, format_digest(hashed.digest())
         payloads.append(Payload(kind="adapter", size_bytes=size_bytes, digest=digest))
     if result.metrics:
         payloads.append(

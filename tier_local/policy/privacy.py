@@ -23,7 +23,7 @@ from itertools import chain
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
-from contracts.aggregation.blocks import Wide, blocks
+from contracts.aggregation.blocks import Float64Array, blocks
 from tier_local.files import mmap_chunks
 from tier_local.policy.schema import PrivacySettings
 
@@ -82,12 +82,12 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySetti
     Raises:
         OSError: there is no room for it.
     """
-    manifest = Manifest.of(trained)
+    manifest = Manifest.from_tensors(trained)
     norm = math.sqrt(
         math.fsum(float(np.square(update).sum()) for _, update in _iter_update_blocks(parent, trained))
     )
 
-    def clipped(update: Wide) -> Wide:
+    def clipped(update: Float64Array) -> Float64Array:
         if not math.isfinite(norm):
             # No bound holds for it, so that nothing of it may count.
             return np.zeros_like(update)
@@ -99,23 +99,23 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySetti
         _cast_like(old, old + (clipped(update) + deviation * _sample_normals(len(old)))).tobytes()
         for old, update in _iter_update_blocks(parent, trained)
     )
-    return manifest.decode(mmap_chunks(chain([manifest.head()], noised)))
+    return manifest.decode(mmap_chunks(chain([manifest.file_header()], noised)))
 
 
-def _cast_like(like: FloatArray, values: Wide) -> FloatArray:
+def _cast_like(like: FloatArray, values: Float64Array) -> FloatArray:
     # Noise may lead beyond what a float16 can hold, and infinities are no adapter.
     max_value = float(np.finfo(like.dtype).max)
     bounded = np.clip(values, -max_value, max_value)
     return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
 
 
-def _iter_update_blocks(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Wide]]:
+def _iter_update_blocks(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Float64Array]]:
     """Each block of the parent and what training changed in it; in float64 no square of that overflows."""
     for new, old in blocks([trained, parent], _BLOCK_SIZE):
         yield old, new.astype(np.float64) - old.astype(np.float64)
 
 
-def _sample_normals(count: int) -> Wide:
+def _sample_normals(count: int) -> Float64Array:
     """Draw standard normal numbers from the operating system's CSPRNG (Box and Muller 1958)."""
     pairs = (count + 1) // 2
     stream = os.urandom(16 * pairs)

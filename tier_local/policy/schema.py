@@ -30,7 +30,7 @@ from pydantic import (
 
 from collegium.system.text_file import decode_text
 from contracts.digests import Digest, sha256_digest
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.training import TrainerName
@@ -343,7 +343,7 @@ def _parse(data: str) -> Policy:
         json.loads(data, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant)
         return Policy.model_validate_json(data)
     except ValidationError as error:
-        raise ValueError(first_fault(error, "the policy")) from None
+        raise ValueError(describe_validation_error(error, "the policy")) from None
     except RecursionError:
         raise ValueError("nested too deep") from None
 

@@ -47,7 +47,7 @@ def build_update_path(
     hashes = sorted(each.hex() for each in withdrawn)
     fields = [spec.digest, parent_digest, round_number, settings.clip_norm, settings.noise_multiplier, hashes]
     key = hashlib.sha256(json.dumps(fields).encode())
-    for chunk in spec.manifest.pieces(parent):
+    for chunk in spec.manifest.iter_chunks(parent):
         key.update(chunk)
     return state_folder / UPDATES_FOLDER / f"{key.hexdigest()}.safetensors"
 
@@ -77,6 +77,6 @@ def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
     # Before the write, so that the bound holds wherever this process is killed.
     keep_newest(path, MAX_STORED_UPDATES)
     with atomic_writer(path, is_private=True) as file:
-        file.writelines(manifest.pieces(update))
+        file.writelines(manifest.iter_chunks(update))
     sync_folder(path.parent)
     sync_folder(path.parent.parent)

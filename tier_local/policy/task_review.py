@@ -8,10 +8,10 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
-from contracts.task.data import ChatData, ChoicesData, strata_of
+from contracts.task.data import ChatData, ChoicesData, get_strata
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.policy.schema import Policy
 
@@ -51,7 +51,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
         rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
         rows.append(("Prompt", _quote(data.prompt)))
         if data.label_words:
-            rows.append(("Label words", _quote_all(data.answers)))
+            rows.append(("Label words", _quote_all(data.completions)))
     else:
         rows.append(("Learns", "to write the responses in your records"))
     if data.system is not None:
@@ -70,10 +70,10 @@ def describe_task(spec: TaskSpec) -> list[str]:
         (
             "Sends",
             f"to your network's server: an update of {values:,} numbers after training, and for each vote "
-            f"your held-out losses, summed in up to {len(strata_of(data))} strata and a pool",
+            f"your held-out losses, summed in up to {len(get_strata(data))} strata and a pool",
         ),
     ]
-    return [printable(f"{label + ':':<13}{text}") for label, text in rows]
+    return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
 
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
@@ -158,7 +158,7 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
                 f"{adapter.num_virtual_tokens} virtual tokens give an update room for single records.",
             )
         return
-    if adapter.blocks != "all" and set(adapter.blocks) <= {0, 1}:
+    if adapter.layers_to_transform != "all" and set(adapter.layers_to_transform) <= {0, 1}:
         yield Risk(
             "input_blocks_only",
             "Only the first blocks are trained. Their inputs are almost the words of your records.",
@@ -202,10 +202,16 @@ def _describe_adapter(spec: TaskSpec) -> str:
         return "all weights of the model"
     if not isinstance(adapter, Lora | Ia3):
         return f"{adapter.method} with {adapter.num_virtual_tokens} virtual tokens"
-    blocks = "all blocks" if adapter.blocks == "all" else f"blocks {_join(list(map(str, adapter.blocks)))}"
+    blocks = (
+        "all blocks"
+        if adapter.layers_to_transform == "all"
+        else f"blocks {_join(list(map(str, adapter.layers_to_transform)))}"
+    )
     if isinstance(adapter, Ia3):
         return f"an ia3 adapter in {blocks}"
-    modules = "all linear layers" if adapter.modules == "all_linear" else _join(list(adapter.modules))
+    modules = (
+        "all linear layers" if adapter.target_modules == "all_linear" else _join(list(adapter.target_modules))
+    )
     size = f"rank {adapter.rank}, alpha {adapter.alpha:g}"
     return f"a {adapter.method} adapter of {size}, on {modules} in {blocks}"
 
@@ -213,7 +219,7 @@ def _describe_adapter(spec: TaskSpec) -> str:
 def _quote(text: str, max_chars: int = _MAX_QUOTED_CHARS) -> str:
     """Quote the author's text, so that it cannot pass for ours or push the rest off the screen."""
     hidden = len(text) - max_chars
-    quoted = '"' + " ".join(printable(text[:max_chars]).replace('"', "'").split()) + '"'
+    quoted = '"' + " ".join(sanitize_line(text[:max_chars]).replace('"', "'").split()) + '"'
     return quoted if hidden <= 0 else f"{quoted} and {hidden} more characters"
 
 

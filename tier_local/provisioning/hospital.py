@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from collegium.system.files import atomic_write
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
-from contracts.sanitize import first_fault
+from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import BaseModelSpec
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
@@ -133,7 +133,7 @@ def render_settings(values: Mapping[str, object]) -> str:
     try:
         HospitalSettings.model_validate({name: value for name, value in values.items() if value is not None})
     except ValidationError as error:
-        raise InvalidInputError(first_fault(error)) from None
+        raise InvalidInputError(describe_validation_error(error)) from None
     return _SETTINGS_HEADER + render_toml(HospitalSettings, values)
 
 

@@ -14,7 +14,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.parent import adapter_of
+from contracts.task.parent import extract_adapter
 from tier_local.data.task_files import read_draft
 from tier_local.errors import ExitCode, InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
@@ -87,8 +87,8 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
     Encoder(load_tokenizer(folder), draft.data)
     base = load_model(folder, draft.base_model.precision, torch.device("cpu"))
     tensors = adapters.create_initial_adapter(draft.adapter, base, draft.training.seed)
-    manifest = Manifest.of(tensors)
-    adapter = mmap_chunks(manifest.pieces(tensors), out_folder)
+    manifest = Manifest.from_tensors(tensors)
+    adapter = mmap_chunks(manifest.iter_chunks(tensors), out_folder)
     completed = draft.model_copy(
         update={
             "base_model": draft.base_model.model_copy(update={"digest": digest}),
@@ -272,7 +272,7 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
     """
     try:
         data = mmap_copy(path)
-        adapter_of(spec, data)
+        extract_adapter(spec, data)
     except OSError as error:
         raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
     except ProtocolError as error:
@@ -286,4 +286,4 @@ def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
     Raises:
         InvalidInputError.
     """
-    return adapter_of(spec, read_adapter(spec, path, name))
+    return extract_adapter(spec, read_adapter(spec, path, name))

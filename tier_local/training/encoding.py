@@ -317,7 +317,7 @@ class Encoder:
         # Some templates put a space before each answer; a word with its space is another token.
         space = " " if completed.startswith(f"{prompt_text} {_PROBE}") else ""
         answers = []
-        for label in (space + label for label in data.answers):
+        for label in (space + label for label in data.completions):
             full = self._tokenize(prompt_text + label)[0].tolist()
             if full[: len(before)] == before:
                 answers.append(tuple(full[len(before) :]))

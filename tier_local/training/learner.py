@@ -24,7 +24,7 @@ from torch import Tensor
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import strata_of
+from contracts.task.data import get_strata
 from contracts.task.training import Training
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
@@ -182,7 +182,7 @@ class Learner:
                 )
                 losses_B[suspects] = retried[name].losses_nats
             sums[name] = StratumSums.from_losses(
-                losses_B, strata_B, is_pooled_B, len(strata_of(self._spec.data))
+                losses_B, strata_B, is_pooled_B, len(get_strata(self._spec.data))
             )
         return sums
 

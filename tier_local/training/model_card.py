@@ -3,7 +3,7 @@
 import json
 from dataclasses import dataclass
 
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
 from contracts.task.data import ChoicesData
@@ -104,7 +104,9 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
         data, sentence, content = self.spec.data, "", "text"
         if isinstance(data, ChoicesData):
             # Who wrote the task chose them: they shall not become another line.
-            sentence = f"The model was taught to answer with one of: {printable(', '.join(data.answers))}. "
+            sentence = (
+                f"The model was taught to answer with one of: {sanitize_line(', '.join(data.completions))}. "
+            )
             if data.prompt != "{text}":
                 content = f"{data.prompt!r}.replace('{{text}}', text)"
         if data.system is None:

@@ -21,7 +21,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from collegium.system.files import PARTIAL_PREFIX
 from contracts.digests import Digest, sha256_digest
-from contracts.sanitize import shown
+from contracts.sanitize import sanitize_excerpt
 from tier_local.errors import InvalidInputError
 from tier_local.files import atomic_write_unsynced
 
@@ -172,7 +172,7 @@ def _require_self_contained(folder: Path, names: Collection[str]) -> None:
                 is_outside = is_path and not (name == "tokenizer_config.json" and key in replaced)
             if value and (is_outside or key in _REDIRECTING_KEYS):
                 raise InvalidInputError(
-                    f"`{shown(key)}` in {folder / name} names something that the base model's digest does "
+                    f"`{sanitize_excerpt(key)}` in {folder / name} names something that the base model's digest does "
                     "not cover; remove that setting, and add the model again"
                 )
 

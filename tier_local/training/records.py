@@ -17,7 +17,7 @@ from typing import Annotated, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
-from contracts.task.data import ChatData, ChoicesData, strata_of
+from contracts.task.data import ChatData, ChoicesData, get_strata
 from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
@@ -148,7 +148,7 @@ class RecordReader:
             _ClassificationLine if isinstance(data, ChoicesData) else _ChatLine
         )
         self._has_strata = isinstance(data, ChoicesData) or data.strata is not None
-        self._strata: Mapping[str, int] = {name: index for index, name in enumerate(strata_of(data))}
+        self._strata: Mapping[str, int] = {name: index for index, name in enumerate(get_strata(data))}
 
     def record(self, line: bytes) -> Record:
         """The record in a line.

@@ -4,7 +4,7 @@ A hospital clips each record's loss and reports one sum and one count per stratu
 report under their stratum without describing too few patients go into one pool. The network's loss is the
 mean of the strata's mean losses, so every stratum weighs the same however rare it is at one hospital.
 
-Shapes: B records, S strata (in the order of ``contracts.task.data.strata_of``).
+Shapes: B records, S strata (in the order of ``contracts.task.data.get_strata``).
 """
 
 from collections.abc import Sequence

@@ -13,7 +13,7 @@ from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 
 from contracts.adapter.manifest import Tensors
-from contracts.aggregation.ranks import at_rank_of
+from contracts.aggregation.ranks import match_parent_rank
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import InvalidInputError, JobFailedError
@@ -59,13 +59,13 @@ def run_trainer(name: str, context: TrainingContext) -> Tensors:
 
     Raises:
         InvalidInputError: it is not installed.
-        InvalidAdapter: it gave something else than the task's adapter.
+        InvalidAdapterError: it gave something else than the task's adapter.
     """
     # What the library datasets would leave in the user's cache goes with the folder.
     os.environ["HF_DATASETS_CACHE"] = str(context.folder)
     tensors: Tensors = _entry_point(name).load().train(context)
     if context.spec.aggregation.space == "updates":
-        tensors = at_rank_of(context.parent, tensors)
+        tensors = match_parent_rank(context.parent, tensors)
     context.spec.manifest.check(tensors)
     return tensors
 

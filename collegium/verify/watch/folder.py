@@ -13,8 +13,8 @@ from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.watch.status import Status
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.signatures import address_of
-from contracts.sanitize import first_fault
+from contracts.protocol.signatures import derive_address
+from contracts.sanitize import describe_validation_error
 
 MAX_WITHDRAWN = 10_000
 """An endpoint can make up a reorganisation for every check."""
@@ -28,7 +28,7 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
         BadInput: it is in use, damaged, or of another task or key; or the key is none.
     """
     try:
-        validator = address_of(private_key)
+        validator = derive_address(private_key)
     except ValueError:
         raise InvalidInputError("the key file holds a number that is no private key") from None
     for name in ("verdicts", "withdrawn"):
@@ -58,7 +58,7 @@ class WatchFolder:
             self.status = new
         except ValidationError as error:
             raise InvalidInputError(
-                f"{path / 'status.json'} is damaged, delete it: {first_fault(error)}"
+                f"{path / 'status.json'} is damaged, delete it: {describe_validation_error(error)}"
             ) from error
         for name in ("chain", "contract", "task", "validator"):
             if any(getattr(each, name) != getattr(new, name) for each in (self.status, *self.verdicts)):

@@ -9,7 +9,7 @@ import typer
 from collegium.system.retry import backoff_delay_s
 from collegium.verify.command import ExitCode
 from collegium.verify.watch.watcher import Watcher
-from contracts.sanitize import printable
+from contracts.sanitize import sanitize_line
 
 _MAX_INTERVALS = 8
 
@@ -43,4 +43,4 @@ def run_watch_loop(
 
 def log(line: str) -> None:
     """Print one line with the time."""
-    typer.echo(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {printable(line)}")
+    typer.echo(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {sanitize_line(line)}")

@@ -5,7 +5,7 @@ from typing import Literal
 from pydantic import BaseModel, ConfigDict
 
 from collegium.verify.verdict import Suspect, WrongFact
-from contracts.sanitize import printable, shortened
+from contracts.sanitize import sanitize_line, truncate_middle
 
 AlertKind = Literal["wrong", "outage", "reorganisation", "ok"]
 
@@ -55,7 +55,7 @@ class Status(BaseModel):
     def alert(self, kind: AlertKind, text: str) -> Alert:
         """Queue an alert. Of each kind only the newest waits, so that no flood pushes out another kind."""
         # Chat programs make links and mentions of what an endpoint puts between < and >.
-        text = printable(shortened(text)).replace("<", "‹")
+        text = sanitize_line(truncate_middle(text)).replace("<", "‹")
         alert = Alert(kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}")
         self.unsent = [*(each for each in self.unsent if each.kind != kind), alert]
         return alert

@@ -20,7 +20,7 @@ from collegium.verify.verdict import MISSING, Suspect, Verdict, WrongFact
 from collegium.verify.watch.folder import WatchFolder
 from collegium.verify.watch.webhook import Webhook
 from contracts.protocol.deployment import Deployment
-from contracts.sanitize import printable, shortened
+from contracts.sanitize import sanitize_line, truncate_middle
 
 REVERIFY_INTERVAL_S = 3600
 """Also where no round has closed: money moves between rounds, and the count of rounds may be a lie."""
@@ -81,7 +81,7 @@ class Watcher:
         except MismatchError as found:
             wrong = found.wrong
         except NO_VERDICT_ERRORS as error:
-            outage = printable(shortened(str(error)))
+            outage = sanitize_line(truncate_middle(str(error)))
         self._report(wrong, outage)
 
     def _verify_if_changed(self, now_unix_s: int) -> Verdict | None:

@@ -8,7 +8,7 @@ from collegium.chain.client import EndpointPool, Rpc
 from collegium.chain.errors import ChainError, RpcRateLimitError
 from collegium.chain.logs import Log, fetch_block_logs
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import emitters
+from contracts.protocol.events import emitter_addresses
 
 _HEADER_FIELDS = ("hash", "parentHash", "stateRoot", "receiptsRoot", "logsBloom", "timestamp")
 _LOG_FIELDS = ("address", "topics", "data", "transactionHash")
@@ -19,7 +19,7 @@ class MonitoredEndpoint:
     """One RPC endpoint, asked by itself. Every method may raise ChainError."""
 
     def __init__(self, name: str, rpc: Rpc, deployment: Deployment) -> None:
-        self.name, self.rpc, self._addresses = name, rpc, emitters(deployment)
+        self.name, self.rpc, self._addresses = name, rpc, emitter_addresses(deployment)
 
     def block_digests(self, first_block: int, last_block: int) -> dict[int, str]:
         """For every block of a range, a digest of its header and of our contracts' logs in it."""

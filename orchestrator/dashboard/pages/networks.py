@@ -61,7 +61,7 @@ def invite(visit: Visitor) -> Response:
         made = visit.services[EnrolmentService].invite(
             visit.session, request.network, request.group, request.ttl_s
         )
-        return visit.page("networks/invitation", invite=made, text=letter.text_with(made.secret))
+        return visit.page("networks/invitation", invite=made, text=letter.to_json_with_secret(made.secret))
 
     with visit.reading() as whole:
         members = [each for each in whole.nodes.values() if each.admitted]

@@ -14,7 +14,7 @@ from orchestrator.governance.council.rules import with_quorum
 
 
 class Payer(TransactionSender):
-    """Every method waits for its transactions, and may raise ChainError, ContractRevertError and InvalidView."""
+    """Every method waits for its transactions, and may raise ChainError, ContractRevertError and InvalidViewError."""
 
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
         super().__init__(Rpc(rpc_url, deployment.chain_id), deployment.chain_id, private_key)

@@ -13,14 +13,14 @@ from typing import Any, get_args
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from contracts.aggregation.factors import require_foldable
+from contracts.aggregation.factors import validate_lora_shapes
 from contracts.aggregation.spec import NoOuterOptimiser
 from contracts.api.drafts import DraftProblem, DraftProblemCode, SimpleRule, TaskDraft, TaskTemplateResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.terms import DEFAULT_TERMS, LATEST_START_S, MAX_ROUNDS, TIMED_TERMS, Terms
-from contracts.sanitize import shown
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_S, TIMED_TERMS, Terms
+from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
 
@@ -49,7 +49,9 @@ class InvalidDraftError(ProtocolError):
     code = "invalid_draft"
 
     def __init__(self, field: str, code: DraftProblemCode, detail: str, limit: float | None = None) -> None:
-        self.fault = DraftProblem(field=shown(field), code=code, limit=limit, detail=shown(detail))
+        self.fault = DraftProblem(
+            field=sanitize_excerpt(field), code=code, limit=limit, detail=sanitize_excerpt(detail)
+        )
         super().__init__(f"{self.fault.field}: {self.fault.detail}")
 
 
@@ -176,7 +178,7 @@ def _aggregation(rule: SimpleRule | None, template: TaskSpec) -> dict[str, objec
 def _can_average_updates(template: TaskSpec) -> bool:
     """Whether the mean can be one of updates, which is the better one (ADR 0043)."""
     try:
-        require_foldable({tensor.name: tensor.shape for tensor in template.manifest.tensors})
+        validate_lora_shapes({tensor.name: tensor.shape for tensor in template.manifest.tensors})
     except ValueError:
         return False
     is_product = template.adapter.method in ("lora", "rslora")
@@ -217,7 +219,7 @@ def _find_terms_problems(
     for field in TIMED_TERMS:
         if getattr(draft, field) < min_s:
             yield InvalidDraftError(field, "too_small", f"these contracts ask for {min_s} seconds", min_s)
-    if draft.not_before_unix_s > (latest := now_unix_s + LATEST_START_S):
+    if draft.not_before_unix_s > (latest := now_unix_s + MAX_START_DELAY_S):
         yield InvalidDraftError("not_before_unix_s", "too_large", "it is too far from now", latest)
     if draft.with_money and deployment.treasury is None:
         yield InvalidDraftError("with_money", "no_treasury", "this consortium has no treasury")

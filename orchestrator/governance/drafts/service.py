@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
-from contracts.digests import digest_of_pieces
+from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.terms import Terms
@@ -181,11 +181,11 @@ class DraftService:
         self._require_stored("start_from", model, source.parent_manifest.file_bytes)
         if source.parent_manifest == source.manifest:
             return model
-        return digest_of_pieces(self._without_momentum(source, model))
+        return digest_chunks(self._without_momentum(source, model))
 
     def _without_momentum(self, source: TaskSpec, model: str) -> Iterator[bytes]:
         with closing(self.artifacts.chunks(model)) as chunks:
-            yield from source.manifest.cut_from(source.parent_manifest, chunks)
+            yield from source.manifest.extract_from(source.parent_manifest, chunks)
 
     def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
         """A name belongs to a task on chain, or to an order under way; the same order again is no fault."""

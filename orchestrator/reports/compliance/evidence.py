@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import select
 
-from contracts.audit.evidence import Index, ListedAnchor, bundle_pieces
+from contracts.audit.evidence import Index, ListedAnchor, stream_bundle
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.export import last_row_number, log_pieces
@@ -43,7 +43,7 @@ class EvidenceService:
                 anchors=tuple(map(ListedAnchor.model_validate, unit.scalars(epochs))),
             )
         log = log_pieces(self.database, index.last_audit_row)
-        return bundle_pieces(index, self.deployment, log, self._stored(state))
+        return stream_bundle(index, self.deployment, log, self._stored(state))
 
     def _stored(self, task: TaskState) -> Iterator[tuple[str, Generator[bytes]]]:
         for digest in dict.fromkeys(self._named(task)):

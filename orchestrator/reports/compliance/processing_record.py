@@ -16,7 +16,7 @@ from contracts.api.processing_record import (
 )
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
-from contracts.task.data import strata_of
+from contracts.task.data import get_strata
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import require_task
@@ -61,7 +61,7 @@ def build_processing_record(
         base_model=str(spec.base_model.source),
         method=spec.adapter.method,
         record_kind=spec.data.kind,
-        strata=strata_of(spec.data),
+        strata=get_strata(spec.data),
         participants=[
             ParticipantResponse.from_source(
                 approval,

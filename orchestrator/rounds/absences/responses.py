@@ -23,7 +23,7 @@ _EXPLANATIONS = {
         "its node is not connected to the hub",
         'Its operator checks that "collegium node start" runs and reaches the hub.',
     ),
-    AbsenceReason.NO_ANSWER: ("its node was asked and gave no answer", _CHECK_STATUS),
+    AbsenceReason.NO_REPLY: ("its node was asked and gave no answer", _CHECK_STATUS),
     AbsenceReason.NODE_FAILED: ("its node failed", _CHECK_STATUS),
     AbsenceReason.INNER_FAILED: ("the work failed inside the network", _CHECK_STATUS),
     AbsenceReason.TOO_LATE: (
@@ -54,7 +54,7 @@ _EXPLANATIONS = {
         "the process that holds its signing key does not answer",
         'Its operator starts "collegium node start" again.',
     ),
-    AbsenceReason.ANSWER_REFUSED: (
+    AbsenceReason.REPLY_REJECTED: (
         "what its node sent breaks a rule of the protocol",
         "Its operator checks that node and hub are of one version.",
     ),
@@ -84,7 +84,7 @@ def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> 
     is_over = _is_over(state, phase)
     for node in state.missing(phase):
         note = note_of.get(node)
-        if is_over or (note is not None and note.reason != AbsenceReason.NO_ANSWER):
+        if is_over or (note is not None and note.reason != AbsenceReason.NO_REPLY):
             explanation, advice = _UNKNOWN if note is None else _EXPLANATIONS[AbsenceReason(note.reason)]
             yield AbsenceResponse(
                 node=node,

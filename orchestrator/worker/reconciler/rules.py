@@ -6,7 +6,7 @@ Each call has a key and takes effect once per key; asking again before anything 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from contracts.protocol.settlement import payout, refund
+from contracts.protocol.settlement import compute_payout, compute_refund
 from orchestrator.chain import ports as chain
 from orchestrator.chain.outbox.rules import Intent, message_key
 from orchestrator.chain.projection.state import RoundState, TaskState
@@ -72,9 +72,9 @@ def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: in
     if task.ended_unix_s is None or now_unix_s < task.ended_unix_s + task.terms.appeal_s:
         return
     for group, balance in task.points.items():
-        if group not in money.claimed and payout(money.funded, task.terms.rounds, balance) > 0:
+        if group not in money.claimed and compute_payout(money.funded, task.terms.rounds, balance) > 0:
             yield PlannedCall(f"claim:{number}:{group}", chain.Claim(number, group))
     earned = sum(max(0, balance) for balance in task.points.values())
     for funder, part in money.funders.items():
-        if refund(money.funded, task.terms.rounds, earned, part) > 0:
+        if compute_refund(money.funded, task.terms.rounds, earned, part) > 0:
             yield PlannedCall(f"refund:{number}:{funder}", chain.Refund(number, funder))

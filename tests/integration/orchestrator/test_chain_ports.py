@@ -28,7 +28,7 @@ from contracts.protocol.governance_actions import (
     Unpause,
 )
 from contracts.protocol.messages import Approval, Reveal, Rotation
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.outbox.rules import replacement_fees
@@ -101,7 +101,7 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 
 @pytest.fixture(scope="module")
 def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
-    key, helper = RICH_KEYS[0], address_of(RICH_KEYS[0])
+    key, helper = RICH_KEYS[0], derive_address(RICH_KEYS[0])
     deployment = deploy(
         anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=helper, min_phase_s=1, test_token_holder=helper
     )

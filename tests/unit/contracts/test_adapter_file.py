@@ -10,7 +10,7 @@ import pytest
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapter, NotCanonical
+from contracts.errors import InvalidAdapterError, NonCanonicalFileError
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, make_adapter
 
 NAN = np.float16("nan").tobytes()
@@ -31,7 +31,7 @@ NAN = np.float16("nan").tobytes()
     ids=["NaN", "gone bad", "another", "short", "long", "other names", "empty"],
 )
 def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, piece_bytes: int) -> None:
-    with pytest.raises(InvalidAdapter) as whole:
+    with pytest.raises(InvalidAdapterError) as whole:
         MANIFEST.decode(data, digest=digest)
     pieces = [data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes)]
     with pytest.raises(type(whole.value)) as in_pieces:
@@ -41,7 +41,7 @@ def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, pie
 
 def test_a_large_file_of_another_kind_is_not_read() -> None:
     pieces = (bytes(1 << 20) for _ in range(1 << 10))
-    with pytest.raises(NotCanonical, match="has 1073741824 bytes"):
+    with pytest.raises(NonCanonicalFileError, match="has 1073741824 bytes"):
         MANIFEST.check_file(1 << 30, pieces)
     assert sum(1 for _ in pieces) == (1 << 10) - 1
 
@@ -55,7 +55,7 @@ FOLD = """
 import sys
 from pathlib import Path
 from contracts.adapter.adapter_file import FileTensors, write_tensors
-from contracts.aggregation import Contribution, aggregate_in_turn
+from contracts.aggregation import Contribution, iter_aggregate
 from contracts.aggregation.spec import NormClippedMean
 from contracts.adapter.manifest import Manifest
 
@@ -67,7 +67,7 @@ manifest, before_kib = Manifest.model_validate_json((folder / "manifest").read_t
 parent, *others = (FileTensors(manifest, folder / name) for name in "012")
 contributions = [Contribution(f"0x{place}", str(place), each) for place, each in enumerate(others)]
 rule = NormClippedMean(rule="norm_clipped_mean", max_norm_millionths=10**6)
-write_tensors(manifest, aggregate_in_turn(rule, contributions, parent=parent), folder / "aggregate")
+write_tensors(manifest, iter_aggregate(rule, contributions, parent=parent), folder / "aggregate")
 print(peak_kib() - before_kib)
 """
 

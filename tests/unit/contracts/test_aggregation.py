@@ -6,7 +6,7 @@ import pytest
 from contracts.adapter.manifest import FloatArray
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
-from contracts.errors import NotFinite
+from contracts.errors import NonFiniteError
 
 NODES = ["0x" + "00" * 19 + f"{n:02X}" for n in (0x0A, 0x9B, 0xAC)]
 
@@ -84,7 +84,7 @@ def test_halves_stay_halves_and_large_ones_do_not_overflow_on_the_way() -> None:
 
 def test_what_is_not_finite_is_refused() -> None:
     for bad in (np.nan, np.inf):
-        with pytest.raises(NotFinite, match="tensor w"):
+        with pytest.raises(NonFiniteError, match="tensor w"):
             mean_of([contribution(NODES[0], "a", [bad]), contribution(NODES[1], "b", [1.0])])
 
 

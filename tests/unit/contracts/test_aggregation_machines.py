@@ -116,7 +116,7 @@ def digests() -> dict[str, str]:
 def let_blas_start_threads() -> None:
     """As a process would whose BLAS cannot be told to use one."""
     for module in (inner_products, refit):
-        setattr(module, "blas_in_one_thread", contextlib.nullcontext)  # noqa: B010 # mypy knows no such name
+        setattr(module, "single_threaded_blas", contextlib.nullcontext)  # noqa: B010 # mypy knows no such name
 
 
 def every_dispatch() -> str:

@@ -12,12 +12,12 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.outer_optimiser import step
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS, AggregationRule, Momentum
 from contracts.errors import (
-    BrokenArithmetic,
-    NotFinite,
-    TensorMissing,
-    TensorUnexpected,
-    WrongDtype,
-    WrongShape,
+    DtypeMismatchError,
+    FloatingPointModeError,
+    MissingTensorError,
+    NonFiniteError,
+    ShapeMismatchError,
+    UnexpectedTensorError,
 )
 from contracts.protocol.messages import MAX_PROPOSERS
 
@@ -187,7 +187,7 @@ def test_a_sum_that_fits_float64_but_not_the_cast_is_refused() -> None:
     largest: Tensors = {"w": np.array([65504.0], dtype=np.float16)}
     momentum: Tensors = {"w": np.array([-65504.0], dtype=np.float32)}
     optimiser = Momentum(name="momentum", momentum_millionths=0, learning_rate_millionths=1_000_000)
-    with pytest.raises(NotFinite, match="tensor w"):
+    with pytest.raises(NonFiniteError, match="tensor w"):
         step(optimiser, largest, largest, momentum)
 
 
@@ -197,18 +197,18 @@ def test_a_sum_that_fits_float64_but_not_the_cast_is_refused() -> None:
 def test_what_is_not_finite_is_refused_wherever_it_is(name: str, place: int, bad: float) -> None:
     values = [[1.0, 2.0], [3.0, 1.0], [2.0, 0.0], [5.0, 1.5], [0.0, 0.5]]
     values[place][1] = bad
-    with pytest.raises(NotFinite):
+    with pytest.raises(NonFiniteError):
         run(name, values)
 
 
 @pytest.mark.parametrize(
     ("tensors", "error"),
     [
-        ({}, TensorMissing),
-        ({"w": np.zeros(2, np.float32), "x": np.zeros(1, np.float32)}, TensorUnexpected),
-        ({"w": np.zeros((2, 1), np.float32)}, WrongShape),
-        ({"w": np.zeros(2, np.float16)}, WrongDtype),
-        ({"w": np.zeros(2, np.float64)}, WrongDtype),
+        ({}, MissingTensorError),
+        ({"w": np.zeros(2, np.float32), "x": np.zeros(1, np.float32)}, UnexpectedTensorError),
+        ({"w": np.zeros((2, 1), np.float32)}, ShapeMismatchError),
+        ({"w": np.zeros(2, np.float16)}, DtypeMismatchError),
+        ({"w": np.zeros(2, np.float64)}, DtypeMismatchError),
     ],
 )
 def test_contributions_of_another_form_are_refused(tensors: Any, error: type[Exception]) -> None:
@@ -250,7 +250,7 @@ def test_flushed_subnormals_are_noticed() -> None:
     """A library built for speed can switch the processor to flush subnormal numbers to zero."""
     torch.set_flush_denormal(True)
     try:
-        with pytest.raises(BrokenArithmetic):
+        with pytest.raises(FloatingPointModeError):
             run("mean", [[1.0]])
     finally:
         torch.set_flush_denormal(False)

@@ -15,10 +15,10 @@ from collegium.verify.comparison import Comparison
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate, inner_products
 from contracts.aggregation.exact_products import BITS, TERMS, product
-from contracts.aggregation.ranks import at_rank_of
+from contracts.aggregation.ranks import match_parent_rank
 from contracts.aggregation.spec import AggregationRule
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidTaskSpec, NotFinite
+from contracts.errors import InvalidTaskSpecError, NonFiniteError
 from contracts.task.parent import next_parent, read_parent
 from tests.support.lora_adapters import MODULES, RANK, lora_adapter, updates
 from tests.support.task_specs import task_spec
@@ -142,14 +142,14 @@ def test_huge_numbers_end_no_round(rule: str) -> None:
 def test_what_is_not_finite_is_refused(name: str, bad: float) -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in (1, 2)]
     adapters[1][name][1, 2] = bad
-    with pytest.raises(NotFinite):
+    with pytest.raises(NonFiniteError):
         folded(adapters)
 
 
 def test_lengths_and_distances_are_those_of_the_updates() -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in range(1, 6)]
     points = np.stack([flat(each) - flat(PARENT) for each in adapters])
-    found = inner_products.of_updates(adapters, PARENT)
+    found = inner_products.update_gram_matrix(adapters, PARENT)
     np.testing.assert_allclose(found, points @ points.T, atol=1e-5 * float((points**2).sum(axis=1).max()))
 
 
@@ -196,19 +196,19 @@ def test_an_adapter_of_another_rank_is_brought_to_the_tasks(rank: int) -> None:
             made[name] = mixed.astype(np.float32)
         else:
             made[name] = random.standard_normal((tensor.shape[0], rank)).astype(np.float32)
-    brought = at_rank_of(PARENT, made)
-    Manifest.of(PARENT).check(brought)
+    brought = match_parent_rank(PARENT, made)
+    Manifest.from_tensors(PARENT).check(brought)
     assert np.linalg.norm(flat(brought) - flat(made)) <= 1e-5 * np.linalg.norm(flat(made))
 
 
 def test_what_is_no_adapter_of_the_task_comes_back_as_it_is() -> None:
     name = "first.lora_A.weight"
     for wrong in ({}, PARENT | {name: PARENT[name][:, 1:]}, PARENT | {name: PARENT[name][1:]}):
-        assert at_rank_of(PARENT, wrong) is wrong
+        assert match_parent_rank(PARENT, wrong) is wrong
 
 
 def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
-    manifest = Manifest.of(PARENT)
+    manifest = Manifest.from_tensors(PARENT)
     initial_adapter = store(tmp_path, manifest.encode(PARENT))
     spec = task_spec(
         manifest,
@@ -247,14 +247,15 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
 )
 def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], words: str) -> None:
     parts = {"aggregation": {"rule": "mean", "space": "updates"}} | parts
-    with pytest.raises(InvalidTaskSpec, match=words):
-        task_spec(Manifest.of(PARENT), **parts)
+    with pytest.raises(InvalidTaskSpecError, match=words):
+        task_spec(Manifest.from_tensors(PARENT), **parts)
 
 
 def test_a_task_has_to_have_factors() -> None:
-    with pytest.raises(InvalidTaskSpec, match="tensor x is not one of two factors"):
+    with pytest.raises(InvalidTaskSpecError, match="tensor x is not one of two factors"):
         task_spec(
-            Manifest.of({"x": np.zeros(2, np.float32)}), aggregation={"rule": "mean", "space": "updates"}
+            Manifest.from_tensors({"x": np.zeros(2, np.float32)}),
+            aggregation={"rule": "mean", "space": "updates"},
         )
 
 
@@ -277,5 +278,5 @@ def test_a_task_whose_updates_no_round_could_fold_is_refused(
         for number in range(modules)
         for name, shape in shapes.items()
     }
-    with pytest.raises(InvalidTaskSpec, match=reason):
-        task_spec(Manifest.of(tensors), aggregation={"rule": "mean", "space": "updates"})
+    with pytest.raises(InvalidTaskSpecError, match=reason):
+        task_spec(Manifest.from_tensors(tensors), aggregation={"rule": "mean", "space": "updates"})

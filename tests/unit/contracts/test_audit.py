@@ -6,8 +6,8 @@ import json
 import pytest
 from eth_utils.crypto import keccak
 
-from contracts.audit.log import AuditEntry, AuditRow, InvalidAuditRow, epoch_root
-from contracts.audit.merkle import merkle_proof, merkle_root, proves
+from contracts.audit.log import AuditEntry, AuditRow, InvalidAuditRowError, epoch_root
+from contracts.audit.merkle import merkle_proof, merkle_root, verify_proof
 from contracts.digests import ZERO_DIGEST
 
 ENTRY = AuditEntry(
@@ -45,7 +45,7 @@ def test_a_rows_hash_is_that_of_its_sorted_json() -> None:
     ["", "null", "[]", "{}", "{", "[" * 100_000, '{"number": 1}', b"\xff"],
 )
 def test_a_line_that_is_no_row_is_refused(line: str | bytes) -> None:
-    with pytest.raises(InvalidAuditRow):
+    with pytest.raises(InvalidAuditRowError):
         AuditRow.parse(line)
 
 
@@ -55,7 +55,7 @@ def test_a_line_that_is_no_row_is_refused(line: str | bytes) -> None:
 )
 def test_fields_out_of_range_are_refused(change: dict[str, object]) -> None:
     fields = json.loads(rows(1)[0].line())
-    with pytest.raises(InvalidAuditRow):
+    with pytest.raises(InvalidAuditRowError):
         AuditRow.parse(json.dumps(fields | change))
 
 
@@ -65,8 +65,8 @@ def test_every_leaf_is_proven_and_nothing_else(count: int) -> None:
     root = merkle_root(leaves)
     for index, leaf in enumerate(leaves):
         proof = merkle_proof(leaves, index)
-        assert proves(proof, root, leaf)
-        assert not proves(proof, root, keccak(leaf))
+        assert verify_proof(proof, root, leaf)
+        assert not verify_proof(proof, root, keccak(leaf))
     assert merkle_root([*leaves[:-1], keccak(b"")]) != root
 
 
@@ -74,7 +74,7 @@ def test_an_inner_node_is_no_leaf_of_a_row() -> None:
     log = rows(4)
     inner = keccak(min(log[0].leaf(), log[1].leaf()) + max(log[0].leaf(), log[1].leaf()))
     upper = merkle_proof([row.leaf() for row in log], 0)[1:]
-    assert proves(upper, bytes.fromhex(epoch_root(log)[2:]), inner)
+    assert verify_proof(upper, bytes.fromhex(epoch_root(log)[2:]), inner)
     assert all(inner != row.leaf() for row in log)
     # To be taken for a row, the pair would have to be a row's preimage, which is 32 bytes long and not 64.
     assert log[0].leaf() == keccak(keccak((1).to_bytes(32, "big") + bytes.fromhex(log[0].hash[2:])))

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from contracts.protocol.deployment import Deployment, InvalidDeployment
+from contracts.protocol.deployment import Deployment, InvalidDeploymentError
 
 FIELDS = {
     "chain_id": 31337,
@@ -42,10 +42,10 @@ def test_a_file_read_back_is_the_same_and_addresses_are_checksummed() -> None:
     ],
 )
 def test_a_wrong_field_is_named(change: dict[str, object], where: str) -> None:
-    with pytest.raises(InvalidDeployment, match=f"deployment {where}: "):
+    with pytest.raises(InvalidDeploymentError, match=f"deployment {where}: "):
         Deployment.parse(json.dumps(FIELDS | change).encode())
 
 
 def test_what_is_no_json_is_refused() -> None:
-    with pytest.raises(InvalidDeployment, match="the file"):
+    with pytest.raises(InvalidDeploymentError, match="the file"):
         Deployment.parse(b"{")

@@ -8,7 +8,7 @@ from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type
-from contracts.protocol.events import EVENTS, Drawn, Event, EventDecoder, InvalidLog, PhaseChanged
+from contracts.protocol.events import EVENTS, Drawn, Event, EventDecoder, InvalidLogError, PhaseChanged
 from contracts.protocol.phase import Phase
 from tests.support.protocol_examples import DEPLOYMENT
 
@@ -73,5 +73,5 @@ def test_a_log_that_does_not_fit_is_refused() -> None:
         "Rounds", "PhaseChanged", {"task": 7, "round": 2, "phase": 77, "context": b"", "deadline": 1}
     )
     for bad_topics, bad_data in ((topics[:-1], data), (topics, data[:-1]), (topics, b""), unknown_phase):
-        with pytest.raises(InvalidLog, match="PhaseChanged"):
+        with pytest.raises(InvalidLogError, match="PhaseChanged"):
             decoder.decode(DEPLOYMENT.rounds, bad_topics, bad_data)

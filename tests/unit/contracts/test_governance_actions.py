@@ -14,7 +14,7 @@ from contracts.protocol.governance_actions import (
     InvalidGovernanceActionError,
     decode_call,
 )
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from tests.support.protocol_examples import DEPLOYMENT, TERMS, address, another, terms_with
 
 KEY, OTHER_KEY = "0x" + "11" * 32, "0x" + "22" * 32
@@ -40,7 +40,7 @@ def drafted(call: GovernanceCall = EXAMPLES[0]) -> GovernanceAction:
 
 def test_every_kind_has_an_example_and_words_of_its_own() -> None:
     assert tuple(type(each) for each in EXAMPLES) == governance_actions.CALL_TYPES
-    assert len({each.sentences()[0] for each in EXAMPLES}) == len(EXAMPLES)
+    assert len({each.describe()[0] for each in EXAMPLES}) == len(EXAMPLES)
 
 
 @every_action
@@ -59,7 +59,7 @@ def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call
     file = GovernanceActionFile(action=drafted(call)).signed(KEY)
     typed_data = json.loads(json.dumps(file.action.typed_data()), parse_int=lambda text: int(float(text)))
     signed = Account.sign_message(encode_typed_data(full_message=typed_data), KEY)
-    assert file.signatures == {address_of(KEY): "0x" + bytes(signed.signature).hex()}
+    assert file.signatures == {derive_address(KEY): "0x" + bytes(signed.signature).hex()}
     assert GovernanceActionFile.parse(file.to_json()) == file
 
 
@@ -74,7 +74,7 @@ def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: Gover
     for change in changes:
         changed = action.model_copy(update=change)
         assert changed.digest != action.digest, change
-        assert (changed.sentences() == action.sentences()) == ("salt" in change), change
+        assert (changed.describe() == action.describe()) == ("salt" in change), change
 
 
 def test_the_same_action_can_be_ordered_twice() -> None:
@@ -109,7 +109,7 @@ def test_an_order_is_current_for_thirty_days_up_to_its_expiry() -> None:
 
 
 def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
-    member, other = address_of(KEY), address_of(OTHER_KEY)
+    member, other = derive_address(KEY), derive_address(OTHER_KEY)
     file = GovernanceActionFile(action=drafted()).signed(KEY)
     assert file.with_signature(member.lower(), file.signatures[member]) == file
     assert file.is_signed_by_key(member)

@@ -11,15 +11,15 @@ from pydantic import ValidationError
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.digests import sha256_digest
 from contracts.errors import (
-    DigestMismatch,
-    InvalidAdapter,
-    NotCanonical,
-    NotFinite,
-    NotSafetensors,
-    TensorMissing,
-    TensorUnexpected,
-    WrongDtype,
-    WrongShape,
+    AdapterDigestMismatchError,
+    DtypeMismatchError,
+    InvalidAdapterError,
+    MissingTensorError,
+    NonCanonicalFileError,
+    NonFiniteError,
+    NotSafetensorsError,
+    ShapeMismatchError,
+    UnexpectedTensorError,
 )
 
 MANIFEST = Manifest(
@@ -62,23 +62,23 @@ def test_a_file_of_tensors_made_one_by_one_is_the_same() -> None:
         asked.append(name)
         return tensors[name]
 
-    assert b"".join(MANIFEST.pieces_as_made(make)) == MANIFEST.encode(tensors)
+    assert b"".join(MANIFEST.iter_chunks_lazily(make)) == MANIFEST.encode(tensors)
     assert asked == ["a.weight", "b.weight"]
 
 
 @pytest.mark.parametrize(
     ("made", "error"),
     [
-        (np.array([1, np.inf, 0], dtype=np.float32), NotFinite),
-        (np.zeros(4, dtype=np.float32), WrongShape),
-        (np.zeros(3, dtype=np.float16), WrongDtype),
+        (np.array([1, np.inf, 0], dtype=np.float32), NonFiniteError),
+        (np.zeros(4, dtype=np.float32), ShapeMismatchError),
+        (np.zeros(3, dtype=np.float16), DtypeMismatchError),
     ],
 )
 def test_a_tensor_that_is_made_wrong_does_not_get_into_the_file(
-    made: FloatArray, error: type[InvalidAdapter]
+    made: FloatArray, error: type[InvalidAdapterError]
 ) -> None:
     tensors = good_tensors() | {"b.weight": made}
-    pieces = MANIFEST.pieces_as_made(tensors.__getitem__)
+    pieces = MANIFEST.iter_chunks_lazily(tensors.__getitem__)
     written = [next(pieces), next(pieces)]
     with pytest.raises(error):
         next(pieces)
@@ -102,9 +102,9 @@ def test_order_and_memory_layout_do_not_change_the_bytes() -> None:
 
 
 def test_a_manifest_of_tensors_is_what_they_fulfil() -> None:
-    assert Manifest.of(good_tensors()) == MANIFEST
-    with pytest.raises(WrongDtype, match="float64"):
-        Manifest.of({"a": np.zeros(2)})  # type: ignore[dict-item]
+    assert Manifest.from_tensors(good_tensors()) == MANIFEST
+    with pytest.raises(DtypeMismatchError, match="float64"):
+        Manifest.from_tensors({"a": np.zeros(2)})  # type: ignore[dict-item]
 
 
 def _missing(tensors: dict[str, FloatArray]) -> None:
@@ -132,18 +132,18 @@ def _infinity(tensors: dict[str, FloatArray]) -> None:
 
 
 BREAKS = [
-    (_missing, TensorMissing, "b.weight is missing"),
-    (_extra, TensorUnexpected, "'c.weight' is not in the manifest"),
-    (_shape, WrongShape, r"shape \(3, 1\), the manifest says \(3,\)"),
-    (_dtype, WrongDtype, "float16, the manifest says F32"),
-    (_nan, NotFinite, "b.weight holds NaN"),
-    (_infinity, NotFinite, "a.weight holds NaN or an infinity"),
+    (_missing, MissingTensorError, "b.weight is missing"),
+    (_extra, UnexpectedTensorError, "'c.weight' is not in the manifest"),
+    (_shape, ShapeMismatchError, r"shape \(3, 1\), the manifest says \(3,\)"),
+    (_dtype, DtypeMismatchError, "float16, the manifest says F32"),
+    (_nan, NonFiniteError, "b.weight holds NaN"),
+    (_infinity, NonFiniteError, "a.weight holds NaN or an infinity"),
 ]
 
 
 @pytest.mark.parametrize(("damage", "error", "words"), BREAKS)
 def test_tensors_that_break_the_manifest_are_refused_on_both_ways(
-    damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapter], words: str
+    damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapterError], words: str
 ) -> None:
     tensors = good_tensors()
     damage(tensors)
@@ -154,7 +154,7 @@ def test_tensors_that_break_the_manifest_are_refused_on_both_ways(
 
 
 def test_a_wrong_digest_is_refused_before_anything_is_read() -> None:
-    with pytest.raises(DigestMismatch):
+    with pytest.raises(AdapterDigestMismatchError):
         MANIFEST.decode(b"whatever", digest=sha256_digest(b"something else"))
 
 
@@ -173,7 +173,7 @@ def test_a_wrong_digest_is_refused_before_anything_is_read() -> None:
     ],
 )
 def test_what_is_no_safetensors_file_of_the_manifest_is_refused(data: bytes) -> None:
-    with pytest.raises((NotSafetensors, TensorMissing)):
+    with pytest.raises((NotSafetensorsError, MissingTensorError)):
         MANIFEST.decode(data)
 
 
@@ -187,7 +187,7 @@ def test_what_is_no_safetensors_file_of_the_manifest_is_refused(data: bytes) -> 
     ids=["dtype", "name", "long"],
 )
 def test_the_refusal_of_a_hostile_file_is_short_and_obeyed_by_no_terminal(header: dict[str, object]) -> None:
-    with pytest.raises(NotSafetensors) as refusal:
+    with pytest.raises(NotSafetensorsError) as refusal:
         MANIFEST.decode(with_header(json.dumps(header).encode(), bytes(4)))
     assert str(refusal.value).isprintable()
     assert len(str(refusal.value)) < 400
@@ -196,7 +196,7 @@ def test_the_refusal_of_a_hostile_file_is_short_and_obeyed_by_no_terminal(header
 def test_a_truncated_or_extended_file_is_refused() -> None:
     data = MANIFEST.encode(good_tensors())
     for wrong in (data[:-1], data + b"\0"):
-        with pytest.raises(NotSafetensors):
+        with pytest.raises(NotSafetensorsError):
             MANIFEST.decode(wrong)
 
 
@@ -212,7 +212,7 @@ def test_the_right_tensors_in_another_form_are_refused() -> None:
         with_header(header + b" " * 8, body),
         with_header(spaced + b" " * (-len(spaced) % 8), body),
     ):
-        with pytest.raises(NotCanonical):
+        with pytest.raises(NonCanonicalFileError):
             MANIFEST.decode(wrong)
 
 

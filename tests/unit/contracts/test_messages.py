@@ -8,7 +8,7 @@ from eth_account import Account
 from eth_utils.crypto import keccak
 
 from contracts.digests import ZERO_DIGEST
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import (
     BROKEN_SCORE,
     SCORE_LIMIT_MICRONATS,
@@ -102,18 +102,18 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
             change: Any = value + 1
         else:
             change = others.get(field, digest(99))
-        with pytest.raises(InvalidMessage, match="not by"):
+        with pytest.raises(InvalidMessageError, match="not by"):
             message.model_copy(update={field: change}).require_signer(DOMAIN, signature, SIGNER)
     for domain in (Domain(1, DOMAIN.verifying_contract), Domain(DOMAIN.chain_id, NODE)):
-        with pytest.raises(InvalidMessage, match="not by"):
+        with pytest.raises(InvalidMessageError, match="not by"):
             message.require_signer(domain, signature, SIGNER)
-    with pytest.raises(InvalidMessage, match="not by"):
+    with pytest.raises(InvalidMessageError, match="not by"):
         message.require_signer(DOMAIN, signature, NODE)
 
 
 @pytest.mark.parametrize("signature", ["", "0x", "0x1234", "0x" + "00" * 65, "0x" + "ff" * 65, "nonsense"])
 def test_a_signature_that_is_none_is_refused(signature: str) -> None:
-    with pytest.raises(InvalidMessage):
+    with pytest.raises(InvalidMessageError):
         MESSAGES["Commit"].require_signer(DOMAIN, signature, SIGNER)
 
 
@@ -174,19 +174,19 @@ def test_the_commitment_hides_and_binds_every_field(change: dict[str, Any]) -> N
 )
 def test_a_field_out_of_range_is_named(name: str, change: dict[str, Any], where: str) -> None:
     message = MESSAGES[name]
-    with pytest.raises(InvalidMessage, match=f"^{where}: "):
+    with pytest.raises(InvalidMessageError, match=f"^{where}: "):
         type(message).parse(message.model_dump() | change)
 
 
 @pytest.mark.parametrize("score", [SCORE_LIMIT_MICRONATS + 1, -SCORE_LIMIT_MICRONATS - 1, 1 << 31])
 def test_a_score_is_within_the_limit_or_a_sentinel(score: int) -> None:
-    with pytest.raises(InvalidMessage, match=r"reveal\.scores_micronats\.0"):
+    with pytest.raises(InvalidMessageError, match=r"reveal\.scores_micronats\.0"):
         Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (score,)})
     Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (BROKEN_SCORE, UNAVAILABLE_SCORE)})
 
 
 def test_a_reveal_has_at_most_one_score_for_each_possible_proposer() -> None:
-    with pytest.raises(InvalidMessage, match="scores_micronats"):
+    with pytest.raises(InvalidMessageError, match="scores_micronats"):
         Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (0,) * 17})
 
 
@@ -197,5 +197,5 @@ def test_addresses_are_checksummed_whatever_their_spelling() -> None:
 
 def test_what_is_no_object_is_refused() -> None:
     for nothing in (None, [], "text", 3):
-        with pytest.raises(InvalidMessage):
+        with pytest.raises(InvalidMessageError):
             Commit.parse(nothing)

@@ -7,9 +7,9 @@ import pytest
 
 from contracts.adapter.manifest import MOMENTUM_PREFIX, adapter_digest
 from contracts.aggregation import Contribution
-from contracts.errors import DigestMismatch, InvalidAdapter, InvalidTaskSpec
+from contracts.errors import AdapterDigestMismatchError, InvalidAdapterError, InvalidTaskSpecError
 from contracts.task import TaskSpec
-from contracts.task.parent import adapter_of, next_parent, read_parent
+from contracts.task.parent import extract_adapter, next_parent, read_parent
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SPEC, make_adapter
 from tests.support.task_specs import changed
 
@@ -74,14 +74,14 @@ def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does()
     made = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
     )
-    with pytest.raises(InvalidAdapter):
+    with pytest.raises(InvalidAdapterError):
         spec.manifest.decode(made.data)
-    with pytest.raises(InvalidAdapter):
+    with pytest.raises(InvalidAdapterError):
         read_parent(SPEC, made.digest, made.data)
     proposal = make_adapter(1)
-    with pytest.raises(InvalidAdapter):
+    with pytest.raises(InvalidAdapterError):
         read_parent(spec, adapter_digest(proposal), proposal)
-    with pytest.raises(DigestMismatch):
+    with pytest.raises(AdapterDigestMismatchError):
         read_parent(spec, adapter_digest(proposal), made.data)
 
 
@@ -90,10 +90,10 @@ def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
     made = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
     )
-    assert spec.manifest.encode(adapter_of(spec, made.data)) == spec.manifest.encode(made.adapter)
-    assert spec.manifest.encode(adapter_of(spec, INITIAL_ADAPTER)) == INITIAL_ADAPTER
-    with pytest.raises(InvalidAdapter):
-        adapter_of(SPEC, made.data)
+    assert spec.manifest.encode(extract_adapter(spec, made.data)) == spec.manifest.encode(made.adapter)
+    assert spec.manifest.encode(extract_adapter(spec, INITIAL_ADAPTER)) == INITIAL_ADAPTER
+    with pytest.raises(InvalidAdapterError):
+        extract_adapter(SPEC, made.data)
 
 
 @pytest.mark.parametrize(
@@ -102,5 +102,5 @@ def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
 )
 def test_tensor_names_leave_room_for_the_momentum(name: str, words: str) -> None:
     manifest = {"tensors": [{"name": name, "dtype": "F32", "shape": [1]}]}
-    with pytest.raises(InvalidTaskSpec, match=words):
+    with pytest.raises(InvalidTaskSpecError, match=words):
         changed(SPEC, manifest=manifest, outer_optimiser=OUTER)

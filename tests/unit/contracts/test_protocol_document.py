@@ -99,7 +99,7 @@ def test_it_lists_every_order_message_event_view_and_struct() -> None:
 def test_its_example_is_settled_so() -> None:
     rows = [row.split(" | ") for row in re.findall(r"^\| [ABC] \| (.*) \|$", PAGE, re.MULTILINE)]
     reveals = {address(voter): [int(row[voter]) for row in rows] for voter in range(3)}
-    earned = settlement.points(settlement.Votes(reveals, reveals, reveals, reveals, 10))
+    earned = settlement.compute_points(settlement.Votes(reveals, reveals, reveals, reveals, 10))
     assert [row[3:] for row in rows] == [
         [str(each.effect_micronats), each.standing.name.title(), str(earned[each.node])]
         for each in settlement.tally(reveals, reveals, reveals, 10)
@@ -127,7 +127,7 @@ def test_its_python_makes_the_same_files_as_ours(written: dict[str, Any]) -> Non
     tensors = adapter(0)
     parent = Parent(digest(0), b"", tensors, None)
     spec = TaskSpec.model_construct(
-        manifest=Manifest.of(tensors),
+        manifest=Manifest.from_tensors(tensors),
         aggregation=TypeAdapter(AggregationRule).validate_python(written["aggregation"]),
         outer_optimiser=TypeAdapter(OuterOptimiser).validate_python(
             written.get("outer_optimiser", {"name": "none"})

@@ -15,12 +15,12 @@ A, B, C, D, E = NODES = tuple(address(number) for number in range(1, 6))
 
 
 def test_nodes_are_ordered_by_number_and_not_by_the_case_of_a_checksum() -> None:
-    assert settlement.ascending(["0xB0", "0xa0"]) == ("0xa0", "0xB0")
+    assert settlement.sort_addresses(["0xB0", "0xa0"]) == ("0xa0", "0xB0")
 
 
 def test_sisters_take_their_seat_in_turn() -> None:
     groups = {D: 1, A: 1, C: 1, B: 2}
-    assert [settlement.seats(groups, number) for number in (1, 2, 3)] == [(B, C), (B, D), (A, B)]
+    assert [settlement.assign_seats(groups, number) for number in (1, 2, 3)] == [(B, C), (B, D), (A, B)]
 
 
 def test_who_is_below_zero_votes_first_and_proposes_last() -> None:
@@ -96,7 +96,7 @@ def test_proposers_are_paid_by_their_margin_above_the_threshold() -> None:
 
 def test_harm_beyond_the_tolerance_costs_its_share_rounded_towards_zero() -> None:
     votes = Votes([A, B], [C, D], [A, B], {C: [500, -200], D: [500, -200]}, 100)
-    assert settlement.points(votes) == {A: 600_000, B: -85_714, C: 200_000, D: 200_000}
+    assert settlement.compute_points(votes) == {A: 600_000, B: -85_714, C: 200_000, D: 200_000}
 
 
 def test_one_micronat_of_harm_costs_next_to_nothing() -> None:
@@ -113,12 +113,16 @@ def test_a_missing_rival_does_not_raise_the_pay_of_the_others(arrived: tuple[str
 
 def test_a_poisoner_that_withholds_its_reveal_loses_points_all_the_same() -> None:
     votes = everybody_votes({node: [0, 0, 0, -LIMIT] for node in (A, B, C)}, (A, B, C, D))
-    assert settlement.points(votes)[D] < -599_000
+    assert settlement.compute_points(votes)[D] < -599_000
 
 
 def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_debt() -> None:
     reveals = {A: [0, -LIMIT, -LIMIT + 1], B: [200, 0, 600], C: [200, 400, 0]}
-    assert settlement.points(everybody_votes(reveals, (A, B, C))) == {A: 120_000, B: 253_333, C: 253_333}
+    assert settlement.compute_points(everybody_votes(reveals, (A, B, C))) == {
+        A: 120_000,
+        B: 253_333,
+        C: 253_333,
+    }
 
 
 def test_of_two_seats_a_refused_proposal_earns_nothing() -> None:
@@ -186,7 +190,7 @@ def test_the_tally_counts_four_drawn_proposers(standings: str, phase: Phase) -> 
 def test_most_of_four_voters_make_an_aggregate_final(
     digests: str, scores: list[int], outcome: object
 ) -> None:
-    assert settlement.outcome(list(zip(digests, scores, strict=True)), 4) == outcome
+    assert settlement.decide_outcome(list(zip(digests, scores, strict=True)), 4) == outcome
 
 
 @pytest.mark.parametrize(
@@ -208,24 +212,26 @@ def test_the_gravest_fault_counts_and_silence_only_where_most_answered(
     change: dict[str, object], faults: dict[str, Fault]
 ) -> None:
     everyone = dict.fromkeys(("proposers", "voters", "sealed", "opened", "committed", "revealed"), NODES[:4])
-    assert settlement.faults(**everyone | {"last_phase": Phase.ATTESTING, "tallies": ()} | change) == faults
+    assert (
+        settlement.find_faults(**everyone | {"last_phase": Phase.ATTESTING, "tallies": ()} | change) == faults
+    )
 
 
 def test_results_leave_out_who_has_neither_points_nor_a_fault() -> None:
-    results = settlement.results({C: -4, B: 0}, {A: Fault.SILENT})
+    results = settlement.build_results({C: -4, B: 0}, {A: Fault.SILENT})
     assert results == (Result(A, 0, Fault.SILENT), Result(C, -4, Fault.NONE))
 
 
 def test_a_fine_is_a_part_of_the_full_collateral_as_far_as_that_is_held() -> None:
-    assert [settlement.fine(fault, 1_099, 600) for fault in Fault] == [0, 10, 54, 219]
-    assert settlement.fine(Fault.BROKEN, 1_000, 7) == 7
+    assert [settlement.compute_fine(fault, 1_099, 600) for fault in Fault] == [0, 10, 54, 219]
+    assert settlement.compute_fine(Fault.BROKEN, 1_000, 7) == 7
 
 
 def test_a_point_has_a_fixed_price_and_the_rest_goes_back() -> None:
-    assert settlement.payout(10**30, 3, 1) == 10**24 // 3
-    assert settlement.payout(10**30, 3, -1) == 0
-    assert settlement.refund(1_000, 2, 500_000, 333) == 249
-    assert settlement.refund(0, 2, 500_000, 0) == 0
+    assert settlement.compute_payout(10**30, 3, 1) == 10**24 // 3
+    assert settlement.compute_payout(10**30, 3, -1) == 0
+    assert settlement.compute_refund(1_000, 2, 500_000, 333) == 249
+    assert settlement.compute_refund(0, 2, 500_000, 0) == 0
 
 
 def test_weights_are_the_positive_effects_where_the_rule_weighs() -> None:

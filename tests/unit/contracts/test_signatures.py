@@ -12,9 +12,15 @@ from eth_utils.crypto import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.errors import InvalidMessage
+from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import Domain, Enrolment, Proposal
-from contracts.protocol.signatures import address_of, new_private_key, personal_digest, recover_signer, sign
+from contracts.protocol.signatures import (
+    derive_address,
+    new_private_key,
+    personal_digest,
+    recover_signer,
+    sign,
+)
 
 ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 """Of the curve's group."""
@@ -66,34 +72,36 @@ def test_a_text_is_signed_as_eth_account_does(text: str, key: str) -> None:
     signature = sign(personal_digest(text), key)
     assert signature == "0x" + bytes(Account.sign_message(message, key).signature).hex()
     assert (
-        recover_signer(personal_digest(text), signature) == address_of(key) == Account.from_key(key).address
+        recover_signer(personal_digest(text), signature)
+        == derive_address(key)
+        == Account.from_key(key).address
     )
 
 
 def test_v_may_count_from_zero() -> None:
     signature = sign(DIGEST, KEY)
     from_zero = signature[:-2] + f"{int(signature[-2:], 16) - 27:02x}"
-    assert recover_signer(DIGEST, from_zero) == address_of(KEY)
+    assert recover_signer(DIGEST, from_zero) == derive_address(KEY)
 
 
 @pytest.mark.parametrize("v", [0, 1, 2, 26, 27, 28, 29, 35, 255])
 def test_a_signature_gives_an_address_or_is_refused(v: int) -> None:
     for r, s in itertools.product(EDGES, EDGES):
-        with suppress(InvalidMessage):
+        with suppress(InvalidMessageError):
             assert is_address(recover_signer(DIGEST, f"0x{r:064x}{s:064x}{v:02x}"))
 
 
 @pytest.mark.parametrize("signature", ["", "0x", "0x1b", "0x0", "nonsense", "é", "0x" + "11" * 1024])
 def test_what_is_no_signature_is_refused(signature: str) -> None:
-    with pytest.raises(InvalidMessage, match="cannot be read"):
+    with pytest.raises(InvalidMessageError, match="cannot be read"):
         recover_signer(DIGEST, signature)
 
 
 @pytest.mark.parametrize("key", ["0x" + "00" * 32, f"0x{ORDER:064x}", "0x11", b"\x11" * 31])
 def test_what_is_no_private_key_is_refused_without_being_told(key: str | bytes) -> None:
     with pytest.raises(ValueError, match=r"^not a private key$"):
-        address_of(key)
+        derive_address(key)
 
 
 def test_new_keys_are_keys_and_differ() -> None:
-    assert address_of(new_private_key()) != address_of(new_private_key())
+    assert derive_address(new_private_key()) != derive_address(new_private_key())

@@ -8,7 +8,7 @@ import rfc8785
 
 from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidTaskSpec
+from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Ia3, Lora
 from contracts.task.base_model import BaseModelSpec
@@ -62,7 +62,7 @@ def test_the_digest_is_of_what_was_written_and_of_no_default() -> None:
 )
 def test_nothing_is_read_as_something_else(path: str, value: object) -> None:
     """Its digest would be that of other JSON than was written."""
-    with pytest.raises(InvalidTaskSpec, match="valid integer"):
+    with pytest.raises(InvalidTaskSpecError, match="valid integer"):
         TaskSpec.parse(changed(path, value))
 
 
@@ -102,9 +102,9 @@ def test_no_default_changes() -> None:
         "ChoicesData.template": "model",
         "ChoicesData.too_long": "skip",
         "GeometricMedian.weights": "equal",
-        "Ia3.blocks": "all",
-        "Lora.blocks": "all",
-        "Lora.modules": "all_linear",
+        "Ia3.layers_to_transform": "all",
+        "Lora.layers_to_transform": "all",
+        "Lora.target_modules": "all_linear",
         "MultiKrum.weights": "equal",
         "NormClippedMean.weights": "equal",
         "Schedule.rounds": None,
@@ -133,7 +133,7 @@ def test_every_change_changes_the_digest() -> None:
             changed("example", {"text": "x", "completion": "a"}),
             changed("training.seed", 2),
             changed("training.learning_rate", 0.10000000000000002),
-            changed("adapter.modules", ["v_proj", "q_proj"]),
+            changed("adapter.target_modules", ["v_proj", "q_proj"]),
             changed("data.labels", ["b", "a"]),
             changed("aggregation", {"rule": "weighted_mean"}),
             changed("aggregation", {"rule": "trimmed_mean", "trim": 1}),
@@ -152,7 +152,7 @@ def test_every_change_changes_the_digest() -> None:
         ("adapter.method", "qlora", "adapter"),
         ("adapter.rank", 0, "adapter/lora/rank"),
         ("adapter.rank", "1", "adapter/lora/rank"),
-        ("adapter.blocks", [], "adapter/lora/blocks/.*"),
+        ("adapter.layers_to_transform", [], "adapter/lora/layers_to_transform/.*"),
         (
             "base_model.source",
             {"kind": "hub", "name": "a/b", "revision": "main"},
@@ -187,19 +187,19 @@ def test_every_change_changes_the_digest() -> None:
     ],
 )
 def test_a_wrong_field_is_named(path: str, value: object, where: str) -> None:
-    with pytest.raises(InvalidTaskSpec, match=f"^{where}: "):
+    with pytest.raises(InvalidTaskSpecError, match=f"^{where}: "):
         TaskSpec.parse(changed(path, value))
 
 
 @pytest.mark.parametrize("field", sorted(SPEC))
 def test_nothing_may_be_missing_not_even_the_schema(field: str) -> None:
-    with pytest.raises(InvalidTaskSpec, match=f"^{field}: "):
+    with pytest.raises(InvalidTaskSpecError, match=f"^{field}: "):
         TaskSpec.parse(json.dumps({key: value for key, value in SPEC.items() if key != field}).encode())
 
 
 def test_what_is_too_large_or_no_json_is_refused() -> None:
-    with pytest.raises(InvalidTaskSpec, match="at most"):
+    with pytest.raises(InvalidTaskSpecError, match="at most"):
         TaskSpec.parse(b" " * (MAX_SPEC_BYTES + 1))
     for data in (b"", b"{", b"[]", b"\xff\xfe"):
-        with pytest.raises(InvalidTaskSpec):
+        with pytest.raises(InvalidTaskSpecError):
             TaskSpec.parse(data)

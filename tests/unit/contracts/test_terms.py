@@ -4,7 +4,7 @@ import pytest
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.terms import DAY_S, InvalidTerms, Terms, time_text
+from contracts.protocol.terms import DAY_S, InvalidTermsError, Terms, format_unix_time
 from tests.support.protocol_examples import DEPLOYMENT, TERMS, another, terms_with
 
 DURATIONS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
@@ -13,16 +13,16 @@ DURATIONS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal
 @pytest.mark.parametrize("gate", [ZERO_ADDRESS, DEPLOYMENT.treasury])
 def test_the_least_change_of_any_field_changes_digest_and_sentences(gate: str) -> None:
     terms = terms_with(gate=gate)
-    assert len(terms.sentences()) == 10
-    assert all(each.endswith(".") and ". " not in each for each in terms.sentences())
+    assert len(terms.describe()) == 10
+    assert all(each.endswith(".") and ". " not in each for each in terms.describe())
     for name, value in terms:
         other = terms_with(**{"gate": gate, name: another(value)})
         assert other.digest != terms.digest, name
-        assert other.sentences() != terms.sentences(), name
+        assert other.describe() != terms.describe(), name
 
 
 def test_each_figure_stands_beside_what_it_means() -> None:
-    text = " ".join(TERMS.sentences())
+    text = " ".join(TERMS.describe())
     for words in (
         "for 12 rounds",
         "at least 3 seats, and not before 2027-01-15 08:00:00 UTC",
@@ -37,8 +37,8 @@ def test_each_figure_stands_beside_what_it_means() -> None:
     ):
         assert words in text
     assert "collateral" not in text
-    assert "than 0 nats" in " ".join(terms_with(tolerance_micronats=0).sentences())
-    money = terms_with(gate=DEPLOYMENT.treasury).sentences("500 EURC")[-1]
+    assert "than 0 nats" in " ".join(terms_with(tolerance_micronats=0).describe())
+    money = terms_with(gate=DEPLOYMENT.treasury).describe("500 EURC")[-1]
     assert "a collateral of 500 EURC" in money
     assert "1/12,000 of the pool" in money
 
@@ -55,20 +55,20 @@ def test_each_figure_stands_beside_what_it_means() -> None:
     ],
 )
 def test_a_wrong_field_is_named(name: str, value: object) -> None:
-    with pytest.raises(InvalidTerms, match=rf"^terms\.{name}: "):
+    with pytest.raises(InvalidTermsError, match=rf"^terms\.{name}: "):
         terms_with(**{name: value})
 
 
 def test_only_with_money_the_notice_must_cover_the_appeal() -> None:
     terms_with(notice_s=0)
     terms_with(notice_s=DAY_S, gate=DEPLOYMENT.treasury)
-    with pytest.raises(InvalidTerms, match="notice_s must be at least appeal_s"):
+    with pytest.raises(InvalidTermsError, match="notice_s must be at least appeal_s"):
         terms_with(notice_s=DAY_S - 1, gate=DEPLOYMENT.treasury)
 
 
 @pytest.mark.parametrize("name", DURATIONS)
 def test_a_phase_is_no_shorter_than_the_deployment_allows(name: str) -> None:
-    with pytest.raises(InvalidTerms, match=f"{name}: .* at least 600 seconds"):
+    with pytest.raises(InvalidTermsError, match=f"{name}: .* at least 600 seconds"):
         terms_with(**{name: 599}).require_creatable(min_phase_s=600, now_unix_s=TERMS.not_before_unix_s)
 
 
@@ -77,4 +77,4 @@ def test_terms_come_back_from_json() -> None:
 
 
 def test_a_time_beyond_the_calendar_is_shown_as_a_number() -> None:
-    assert time_text(1 << 63) == f"unix time {1 << 63}"
+    assert format_unix_time(1 << 63) == f"unix time {1 << 63}"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from contracts.protocol.codec import encoded
-from contracts.protocol.views import MAX_ANSWER_BYTES, InvalidView, NodeView, Views
+from contracts.protocol.codec import abi_encode
+from contracts.protocol.views import MAX_VIEW_RESULT_BYTES, InvalidViewError, NodeView, Views
 from tests.support.protocol_examples import DEPLOYMENT, address
 
 NODE = "0x5FC8d32690cc91D4c39d9d3abcBD16989F875707"
-ANSWER = encoded(["address", "address", "uint64", "bool", "uint64"], [NODE, address(2), 3, True, 4])
+ANSWER = abi_encode(["address", "address", "uint64", "bool", "uint64"], [NODE, address(2), 3, True, 4])
 
 
 def test_an_answer_comes_from_the_right_contract_with_checksummed_addresses() -> None:
@@ -16,16 +16,16 @@ def test_an_answer_comes_from_the_right_contract_with_checksummed_addresses() ->
 
 
 @pytest.mark.parametrize(
-    "answer", [b"", ANSWER[:-1], b"\xff" * 4096, ANSWER + bytes(MAX_ANSWER_BYTES)], ids=len
+    "answer", [b"", ANSWER[:-1], b"\xff" * 4096, ANSWER + bytes(MAX_VIEW_RESULT_BYTES)], ids=len
 )
 def test_what_is_no_answer_is_refused(answer: bytes) -> None:
     views = Views(DEPLOYMENT, lambda *_: answer)
     for read in (lambda: views.node(NODE), lambda: views.task(1), lambda: views.round(1, 1)):
-        with pytest.raises(InvalidView, match="the answer of"):
+        with pytest.raises(InvalidViewError, match="the answer of"):
             read()
 
 
 def test_without_money_there_is_no_treasury_to_ask() -> None:
     views = Views(DEPLOYMENT.model_copy(update={"treasury": None}), lambda *_: bytes(32))
-    with pytest.raises(InvalidView, match="no Treasury"):
+    with pytest.raises(InvalidViewError, match="no Treasury"):
         views.read(int, "Treasury", "collateral")

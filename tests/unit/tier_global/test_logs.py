@@ -11,7 +11,7 @@ from pydantic import TypeAdapter, ValidationError
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import Opening
 from contracts.protocol.phase import Phase
-from contracts.sanitize import MAX_LOGGED_CHARACTERS, first_fault
+from contracts.sanitize import MAX_LOGGED_CHARACTERS, describe_validation_error
 from tests.support.global_sim import Sim, SimMailbox
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.logs import SanitizingFormatter
@@ -82,7 +82,7 @@ def test_no_error_about_an_answer_repeats_it() -> None:
     for fields in ({"stage": "x" * MEGABYTE}, {"stage": "refusal", "y" * MEGABYTE: 1}):
         with pytest.raises(ValidationError) as error:
             TypeAdapter(Reply).validate_python(fields)
-        assert len(first_fault(error.value)) <= 300
+        assert len(describe_validation_error(error.value)) <= 300
 
 
 def test_an_entry_is_bounded_and_its_traceback_begins_no_line(log: io.StringIO) -> None:

@@ -44,7 +44,7 @@ class Session:
 @pytest.fixture
 def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOptions:
     tensors = {name: np.ones(1 << 18, dtype=np.float32) for name in "abcdefgh"}
-    spec = task_spec(Manifest.of(tensors), adapter={"method": "full"})
+    spec = task_spec(Manifest.from_tensors(tensors), adapter={"method": "full"})
     network = {"name": "aurora", "environment": "production", "admin_kit": "kit", "sites": [{"name": "one"}]}
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
     (tmp_path / "network.json").write_text(json.dumps(network))

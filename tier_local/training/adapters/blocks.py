@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import torch
 
-from contracts.task.adapter import Blocks
+from contracts.task.adapter import LayerIndices
 from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
     raise InvalidInputError(f"the blocks of a {model.config.model_type} cannot be found")
 
 
-def resolve_block_indices(model: PreTrainedModel, selected: Blocks) -> Sequence[int]:
+def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Sequence[int]:
     """The numbers of the blocks that a task adapts, in order.
 
     Raises:

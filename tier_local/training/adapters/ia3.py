@@ -28,7 +28,7 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     from peft import IA3Config, TaskType
     from peft.tuners.ia3 import IA3Layer
 
-    selected = resolve_block_indices(model, spec.blocks)
+    selected = resolve_block_indices(model, spec.layers_to_transform)
     linear = find_linear_layers(model, selected)
     outputs = [name for name in linear if any(matches_module_name(name, end) for end in _KEY_VALUE_MODULES)]
     inputs = [name for name in linear if any(matches_module_name(name, end) for end in _FEEDFORWARD_MODULES)]

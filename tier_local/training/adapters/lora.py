@@ -26,7 +26,7 @@ def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
     """
     from peft import LoraConfig, TaskType
 
-    selected = resolve_block_indices(model, spec.blocks)
+    selected = resolve_block_indices(model, spec.layers_to_transform)
     config = LoraConfig(
         task_type=TaskType.CAUSAL_LM,
         r=spec.rank,
@@ -77,12 +77,14 @@ def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
 
 
 def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
-    if spec.modules == "all_linear":
+    if spec.target_modules == "all_linear":
         return linear
-    for wanted in spec.modules:
+    for wanted in spec.target_modules:
         if not any(matches_module_name(name, wanted) for name in linear):
             available = sorted({name.rsplit(".", 1)[-1] for name in linear})
             raise InvalidInputError(
                 f"the base model has no linear layer {wanted!r} there; it has {', '.join(available)}"
             )
-    return [name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.modules)]
+    return [
+        name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.target_modules)
+    ]

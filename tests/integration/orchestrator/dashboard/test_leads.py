@@ -17,7 +17,7 @@ from contracts.audit.log import AuditEntry, AuditRow
 from contracts.protocol import events
 from contracts.protocol.governance_actions import Cancel, GovernanceActionFile, Pause
 from contracts.protocol.phase import Phase
-from contracts.protocol.signatures import address_of
+from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
@@ -144,7 +144,7 @@ def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) 
     hub.opens("/enrolments/1", "enrolment-pending")
     hub.sends("/enrolments/1", "action-waiting", group=number.split())
     hub.opens("/enrolments/1", "enrolment-approved")
-    node = address_of(NEWCOMER_KEY)
+    node = derive_address(NEWCOMER_KEY)
     story.happen(events.NodeAdmitted(node, node, 9, story.time_unix_s))
     story.time_unix_s += 8 * DAY_S
     story.happen()

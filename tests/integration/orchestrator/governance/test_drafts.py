@@ -158,7 +158,14 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
     )
     assert fault_of(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
     other = changed(
-        TEMPLATE, adapter={"method": "lora", "rank": 1, "alpha": 2, "modules": ["q_proj"], "blocks": [0]}
+        TEMPLATE,
+        adapter={
+            "method": "lora",
+            "rank": 1,
+            "alpha": 2,
+            "target_modules": ["q_proj"],
+            "layers_to_transform": [0],
+        },
     )
     task_template(rig, other)
     assert fault_of(rig, draft | {"start_from": model, "task_template": other.digest}) == (

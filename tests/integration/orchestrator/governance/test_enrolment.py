@@ -306,7 +306,7 @@ def test_both_sides_by_their_commands(
     init = ["init", "--json", "--folder", str(node), "--rpc-url", "http://127.0.0.1:1", "--site", "one"]
     init += ["--server-host", "localhost", "--invite"]
     other = tmp_path / "other"
-    other.write_text(invite.text_with("collegium_invite_guessed"))
+    other.write_text(invite.to_json_with_secret("collegium_invite_guessed"))
     for file, code in ((tmp_path / "none", 2), (tmp_path / "deployment.json", 2), (other, 3)):
         assert run.invoke(node_app, [*init, str(file)]).exit_code == code
     # A hub without TLS knows no Flower keys.

@@ -28,7 +28,7 @@ def note(node: str, reason: str) -> dict[str, object]:
 
 def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
     first, second = rig.get("/v1/tasks/1/rounds/1")["proposers"][:2]
-    notes = {"items": [note(first, "policy_refused"), note(second, "no_answer")]}
+    notes = {"items": [note(first, "policy_refused"), note(second, "no_reply")]}
 
     answer = rig.coordinator.put(f"{ABSENCES}/training", json=notes)
 
@@ -56,7 +56,7 @@ def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
     )
     for body, status, code in (
         ([note(outside, "refused")], 403, "not_drawn"),
-        ([note(drawn, "refused"), note(drawn, "no_answer")], 422, "invalid_request"),
+        ([note(drawn, "refused"), note(drawn, "no_reply")], 422, "invalid_request"),
         ([note(drawn, "whatever the node says")], 422, "invalid_request"),
         ([note(drawn, "refused") | {"explanation": "<b>"}], 422, "invalid_request"),
     ):

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from collegium.chain.safe_web3 import Account
-from contracts.digests import digest_text
+from contracts.digests import format_digest
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Approval, Enrolment, Rotation
 from contracts.protocol.sign_in import SignIn
@@ -80,7 +80,7 @@ def chain(request: pytest.FixtureRequest) -> Chain:
 
 def claim(account: str, key: Any = OWNER) -> SignatureClaim:
     """That the account signed DIGEST; the key did."""
-    return SignatureClaim(account, digest_text(DIGEST), sign(DIGEST, bytes(key.key)))
+    return SignatureClaim(account, format_digest(DIGEST), sign(DIGEST, bytes(key.key)))
 
 
 def test_a_wallet_has_signed_what_its_owner_signed(chain: Chain) -> None:
@@ -192,7 +192,7 @@ def admit(rig: Rig, signer: str, node: str = NODE.address) -> None:
 
 def approval(by: Network = NODE, **changes: Any) -> dict[str, Any]:
     """What a node's signing key signs."""
-    digests = {"terms_digest": task_terms().digest, "policy_digest": digest_text(DIGEST)}
+    digests = {"terms_digest": task_terms().digest, "policy_digest": format_digest(DIGEST)}
     return by.signed(Approval(**header(**changes), task=1, **digests), DEPLOYMENT.tasks_domain)
 
 

@@ -53,7 +53,13 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     ]
     spec = changed(
         spec,
-        adapter={"method": "lora", "rank": 2, "alpha": 1e-30, "modules": ["q_proj"], "blocks": [0]},
+        adapter={
+            "method": "lora",
+            "rank": 2,
+            "alpha": 1e-30,
+            "target_modules": ["q_proj"],
+            "layers_to_transform": [0],
+        },
         manifest={"tensors": tensors},
         training={"steps": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
         | {"schedule": {"warmup_steps": 10}},

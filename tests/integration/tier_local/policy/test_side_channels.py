@@ -53,7 +53,13 @@ class Task:
     def __init__(self, folder: Path) -> None:
         self.cache = folder / "models"
         random_llama.write(folder / "made")
-        adapter = {"method": "lora", "rank": 2, "alpha": 2, "modules": ["v_proj"], "blocks": [0]}
+        adapter = {
+            "method": "lora",
+            "rank": 2,
+            "alpha": 2,
+            "target_modules": ["v_proj"],
+            "layers_to_transform": [0],
+        }
         (folder / "draft.json").write_text(json.dumps(draft(adapter=adapter)))
         source = FolderSource(kind="folder", name="random-llama")
         model_cache.add(source, self.cache, folder / "made")

@@ -11,7 +11,7 @@ import typer
 from transformers import AutoConfig, AutoModelForCausalLM, PreTrainedModel
 
 from contracts.adapter.manifest import Manifest, Tensors
-from contracts.errors import InvalidTaskSpec
+from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora, PrefixTuning
 from contracts.task.base_model import Precision
@@ -80,7 +80,7 @@ def adapted(
 
 
 def spec_of(method: str, tensors: Tensors) -> TaskSpec:
-    return task_spec(Manifest.of(tensors), adapter={"method": method} | METHODS[method])
+    return task_spec(Manifest.from_tensors(tensors), adapter={"method": method} | METHODS[method])
 
 
 def first(folder: Path, method: str, seed: int = 1) -> Tensors:
@@ -107,7 +107,7 @@ def test_it_goes_on_from_its_file_as_if_without_a_break(
     folders: Mapping[str, Path], family: str, method: str, tmp_path: Path
 ) -> None:
     begun = first(folders[family], method)
-    manifest = Manifest.of(begun)
+    manifest = Manifest.from_tensors(begun)
     attached, model = adapted(folders[family], method, begun)
     train(attached, model)
     tensors = attached.extract()
@@ -167,7 +167,7 @@ def test_the_seed_decides_how_a_task_begins(llama: Path, method: str) -> None:
 
 
 def bytes_of(tensors: Tensors) -> bytes:
-    return Manifest.of(tensors).encode(tensors)
+    return Manifest.from_tensors(tensors).encode(tensors)
 
 
 @pytest.mark.parametrize(
@@ -192,7 +192,7 @@ def test_what_would_not_go_on_exactly_is_no_task(parts: Mapping[str, Any], reaso
     fields = document()
     for name, part in parts.items():
         fields[name] = part if name == "adapter" else fields[name] | part
-    with pytest.raises(InvalidTaskSpec, match=reason):
+    with pytest.raises(InvalidTaskSpecError, match=reason):
         TaskSpec.parse(json.dumps(fields).encode())
 
 
@@ -202,7 +202,7 @@ def test_layers_that_peft_refuses_are_not_adapted() -> None:
     with pytest.raises(
         InvalidInputError, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"
     ):
-        attach(model, Lora(method="lora", rank=2, alpha=4, modules=("out_proj",)))
+        attach(model, Lora(method="lora", rank=2, alpha=4, target_modules=("out_proj",)))
     adapted = {
         name.split(".")[-3] for name in create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
     }

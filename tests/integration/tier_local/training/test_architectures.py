@@ -94,7 +94,7 @@ def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
         hidden = plain.hidden_states(TOKENS_BT)
         assert torch.equal(plain.logits(hidden.flatten(0, 1)).view_as(whole), whole)
 
-    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
+    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, layers_to_transform=(2, 3)))
     language_model = LanguageModel(model, adapted.module)
     shared = SharedBlocks(language_model, get_blocks(model), adapted.first_block)
     with torch.inference_mode():
@@ -115,7 +115,7 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
     own_BT = torch.randint(1, 127, (7, 4), generator=torch.Generator().manual_seed(2))
     tokens_BT = torch.cat([beginnings_BT, own_BT], dim=1)
     model = model_of(family)
-    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, blocks=(2, 3)))
+    adapted = attach(model, Lora(method="lora", rank=2, alpha=4, layers_to_transform=(2, 3)))
     language_model = LanguageModel(model, adapted.module)
 
     def hidden_and_gradients() -> list[torch.Tensor]:

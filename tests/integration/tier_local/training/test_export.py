@@ -59,7 +59,7 @@ class Trained:
         base_model = BaseModelSpec(source=source, digest=task_spec().base_model.digest)
         parts = {"adapter": method, "data": DATA, "base_model": base_model}
         written = {name: part.model_dump(mode="json", exclude_unset=True) for name, part in parts.items()}
-        self.spec = task_spec(Manifest.of(self.tensors), **written)
+        self.spec = task_spec(Manifest.from_tensors(self.tensors), **written)
         attached = adapters.attach(load_model_as_stored(model), method)
         attached.load(self.tensors)
         self.logits = logits(attached.module)

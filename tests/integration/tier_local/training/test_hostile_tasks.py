@@ -30,7 +30,7 @@ def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site
     """Who writes a task can say any manifest; only the hospitals have the model that it must fit."""
     _, spec = task
     tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
-    manifest = Manifest.of(tensors)
+    manifest = Manifest.from_tensors(tensors)
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
     failure = decode_failure(ask(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None

@@ -27,7 +27,9 @@ from tier_local.training.learner import Learner, batch_seed, infinite_batches, l
 from tier_local.training.records import Message, Record
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])
-LORA = Lora(method="lora", rank=4, alpha=8, modules=("q_proj", "down_proj"), blocks=(2, 3))
+LORA = Lora(
+    method="lora", rank=4, alpha=8, target_modules=("q_proj", "down_proj"), layers_to_transform=(2, 3)
+)
 SOURCE = FolderSource(kind="folder", name="random-llama")
 CHAT = {"kind": "chat", "template": "plain", "max_tokens": 100}
 
@@ -151,7 +153,7 @@ def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
     first = adapters.create_initial_adapter(LORA, base(folder), seed=1)
     again = adapters.create_initial_adapter(LORA, base(folder), seed=1)
     other = adapters.create_initial_adapter(LORA, base(folder), seed=2)
-    manifest = Manifest.of(first)
+    manifest = Manifest.from_tensors(first)
     assert manifest.encode(first) == manifest.encode(again) != manifest.encode(other)
     with torch.inference_mode():
         plain = base(folder)(TOKENS_BT).logits
@@ -165,7 +167,7 @@ def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
     adapted = attach(base(folder), LORA)
     adapted.load(tensors)
     out = adapted.extract()
-    assert Manifest.of(out).encode(out) == Manifest.of(tensors).encode(tensors)
+    assert Manifest.from_tensors(out).encode(out) == Manifest.from_tensors(tensors).encode(tensors)
     assert "base_model.model.model.layers.2.self_attn.q_proj.lora_A.weight" in out
     assert len(out) == 2 * 2 * 2
 
@@ -173,8 +175,8 @@ def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"blocks": (4,)}, "adapts block 4, the base model has 4"),
-        ({"modules": ("nothing",)}, "no linear layer 'nothing' there; it has down_proj, gate_proj"),
+        ({"layers_to_transform": (4,)}, "adapts block 4, the base model has 4"),
+        ({"target_modules": ("nothing",)}, "no linear layer 'nothing' there; it has down_proj, gate_proj"),
     ],
 )
 def test_an_adapter_that_does_not_fit_the_model_is_refused(
@@ -313,7 +315,7 @@ def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Pa
     spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     learner, encoder = learner_of(folder, spec)
-    examples, manifest = encoder.encode(questions(8)).examples, Manifest.of(parent)
+    examples, manifest = encoder.encode(questions(8)).examples, Manifest.from_tensors(parent)
     first = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
     saved = manifest.encode(first)
     second = learner.train(first, examples, "2", 2, lambda *_: None).tensors

@@ -48,7 +48,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     tokenizer, blocks = load_tokenizer(folder), AutoConfig.from_pretrained(folder).num_hidden_layers
     template = "plain" if tokenizer.chat_template is None else "model"
     spec = task_spec(
-        adapter={"method": "lora", "rank": 8, "alpha": 16, "blocks": [blocks - 2, blocks - 1]},
+        adapter={"method": "lora", "rank": 8, "alpha": 16, "layers_to_transform": [blocks - 2, blocks - 1]},
         data={"kind": "chat", "template": template, "max_tokens": 128},
         training={"steps": 8, "batch_size": 2, "learning_rate": 1e-3, "seed": 1},
     )
@@ -65,7 +65,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     # By chance it would be the logarithm of some 50,000 tokens: 10.8 nats.
     assert found["base"].loss_nats(1) < 4
     assert found["trained"].loss_nats(1) < found["base"].loss_nats(1) / 2
-    assert Manifest.of(trained.tensors) == Manifest.of(parent)
+    assert Manifest.from_tensors(trained.tensors) == Manifest.from_tensors(parent)
 
     model = load_model(folder, "float32", torch.device("cpu"))
     adapted = attach(model, spec.adapter)

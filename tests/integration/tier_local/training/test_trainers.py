@@ -12,7 +12,7 @@ import pytest
 import torch
 
 from contracts.adapter.manifest import Manifest
-from contracts.errors import InvalidAdapter, WrongShape
+from contracts.errors import InvalidAdapterError, ShapeMismatchError
 from deploy.demo import random_llama
 from tests.support.local_world import REPOSITORY
 from tests.support.task_specs import changed, task_spec
@@ -52,7 +52,7 @@ def context(tmp_path: Path) -> TrainingContext:
     data = {"kind": "chat", "template": "plain", "max_tokens": 100}
     spec = task_spec(adapter=adapter, training=training, data=data)
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
-    spec = changed(spec, manifest=Manifest.of(parent).model_dump(mode="json"))
+    spec = changed(spec, manifest=Manifest.from_tensors(parent).model_dump(mode="json"))
     records = [
         Record((Message(role="user", content="ab"[n % 2]), Message(role="assistant", content="xy"[n % 2])), 0)
         for n in range(12)
@@ -103,7 +103,7 @@ def test_a_trainer_that_is_not_installed_is_said(installed: None) -> None:
 def test_only_the_tasks_adapter_is_taken(context: TrainingContext, monkeypatch: pytest.MonkeyPatch) -> None:
     entry = SimpleNamespace(load=lambda: SimpleNamespace(train=lambda _: {"a": np.zeros(3, np.float32)}))
     monkeypatch.setattr(trainers, "_entry_point", lambda _: entry)
-    with pytest.raises(InvalidAdapter):
+    with pytest.raises(InvalidAdapterError):
         run_trainer("other", context)
 
 
@@ -119,7 +119,7 @@ def test_where_updates_are_folded_a_small_machine_may_train_a_lower_rank(
     monkeypatch.setattr(trainers, "_entry_point", lambda _: entry)
     context = replace(context, spec=changed(context.spec, aggregation={"rule": "mean", "space": space}))
     if space == "factors":
-        with pytest.raises(WrongShape):
+        with pytest.raises(ShapeMismatchError):
             run_trainer("other", context)
         return
     trained = run_trainer("other", context)

@@ -14,7 +14,7 @@ from deploy.demo import poison
 A, B = "q.lora_A.weight", "q.lora_B.weight"
 PARENT: dict[str, FloatArray] = {A: np.array([1.0, 2.0], np.float32), B: np.array([[0.5]], np.float32)}
 TRAINED: dict[str, FloatArray] = {A: np.array([1.5, 2.0], np.float32), B: np.array([[0.25]], np.float32)}
-MANIFEST = Manifest.of(PARENT)
+MANIFEST = Manifest.from_tensors(PARENT)
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from tests.support.task_specs import changed, task_spec
 from tier_global.cli.membership import TaskReview
 
 TEMPLATE = task_spec(
-    Manifest.of({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),
+    Manifest.from_tensors({f"{name}.weight": tensor for name, tensor in tensors(0.0).items()}),
     initial_adapter_digest="0x" + "ab" * 32,
     purpose="The template's own.",
     example={"text": "x", "completion": "a"},

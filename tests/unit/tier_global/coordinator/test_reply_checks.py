@@ -5,7 +5,7 @@ import pytest
 from contracts.adapter.manifest import adapter_digest
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidMessage, WrongParent
+from contracts.errors import InvalidMessageError, UnchangedAdapterError
 from contracts.protocol.messages import Attestation, Commit, Opening, Reveal
 from contracts.protocol.phase import Phase
 from contracts.protocol.signatures import recover_signer
@@ -118,34 +118,34 @@ def test_openings_and_reveals_need_no_signature() -> None:
 def test_a_message_of_another_round_or_node_is_refused(
     stage: str, change: dict[str, object], what: str
 ) -> None:
-    with pytest.raises(InvalidMessage, match=what):
+    with pytest.raises(InvalidMessageError, match=what):
         check(reply(stage, **change))
 
 
 @pytest.mark.parametrize("stage", STAGES)
 def test_only_drawn_nodes_take_part(stage: str) -> None:
     drawn = {"proposers": (OTHER,)} if stage in ("train", "open") else {"voters": (OTHER,)}
-    with pytest.raises(InvalidMessage, match="not drawn"):
+    with pytest.raises(InvalidMessageError, match="not drawn"):
         check(reply(stage), VIEW.model_copy(update=drawn))
 
 
 @pytest.mark.parametrize("scores_micronats", [(), (1,), (1, -1, 0)])
 def test_a_reveal_has_one_score_for_each_proposal(scores_micronats: tuple[int, ...]) -> None:
-    with pytest.raises(InvalidMessage, match="one score for each of 2 proposals"):
+    with pytest.raises(InvalidMessageError, match="one score for each of 2 proposals"):
         check(reply("reveal", scores_micronats=scores_micronats))
 
 
 def test_a_seal_is_of_its_opening_and_the_rounds_parent() -> None:
-    with pytest.raises(InvalidMessage, match="not that of its opening"):
+    with pytest.raises(InvalidMessageError, match="not that of its opening"):
         check(reply("train", parent_digest=SALT))
 
 
 @pytest.mark.parametrize("stage", ["train", "open"])
 def test_the_parent_itself_is_no_proposal(stage: str) -> None:
-    with pytest.raises(WrongParent):
+    with pytest.raises(UnchangedAdapterError):
         check(reply(stage, adapter_digest=PARENT))
 
 
 def test_a_reply_without_a_message_is_refused() -> None:
-    with pytest.raises(InvalidMessage, match="holds no message"):
+    with pytest.raises(InvalidMessageError, match="holds no message"):
         check(RefusalReply(task=1, round=2, code="busy", reason="busy"))

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from contracts.digests import digest_text
-from contracts.protocol.signatures import address_of, new_private_key, personal_digest, sign
+from contracts.digests import format_digest
+from contracts.protocol.signatures import derive_address, new_private_key, personal_digest, sign
 from tier_global.coordinator.signers import SignatureVerifier
 
 KEY, OTHER_KEY = new_private_key(), new_private_key()
@@ -38,7 +38,7 @@ def signature_by(key: str) -> str:
 
 
 def test_what_the_key_signed_costs_one_read() -> None:
-    book = Book({NODE: address_of(KEY)})
+    book = Book({NODE: derive_address(KEY)})
     signers = SignatureVerifier(book)
     assert signers.has_signed(NODE, DIGEST, signature_by(KEY))
     assert signers.has_signed(NODE, DIGEST, signature_by(KEY))
@@ -46,10 +46,10 @@ def test_what_the_key_signed_costs_one_read() -> None:
 
 
 def test_a_replaced_key_is_read_again() -> None:
-    book = Book({NODE: address_of(KEY)})
+    book = Book({NODE: derive_address(KEY)})
     signers = SignatureVerifier(book)
     assert signers.is_node(NODE)
-    book.known[NODE] = address_of(OTHER_KEY)
+    book.known[NODE] = derive_address(OTHER_KEY)
     assert signers.has_signed(NODE, DIGEST, signature_by(OTHER_KEY))
     assert not signers.has_signed(NODE, DIGEST, signature_by(KEY))
 
@@ -58,13 +58,13 @@ def test_a_wallet_is_asked_about_what_no_key_signed() -> None:
     book = Book({NODE: WALLET})
     signers = SignatureVerifier(book)
     assert signers.has_signed(NODE, DIGEST, signature_by(OTHER_KEY))
-    assert book.asked == [(NODE, digest_text(DIGEST), signature_by(OTHER_KEY))]
+    assert book.asked == [(NODE, format_digest(DIGEST), signature_by(OTHER_KEY))]
     assert not signers.has_signed(NODE, DIGEST, signature_by(KEY))
 
 
 @pytest.mark.parametrize("signature", ["0x" + "ff" * 65, "0x" + "00" * 1024])
 def test_nonsense_is_no_keys_signature(signature: str) -> None:
-    assert not SignatureVerifier(Book({NODE: address_of(KEY)})).has_signed(NODE, DIGEST, signature)
+    assert not SignatureVerifier(Book({NODE: derive_address(KEY)})).has_signed(NODE, DIGEST, signature)
 
 
 def test_strangers_have_signed_nothing() -> None:

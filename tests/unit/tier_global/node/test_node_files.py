@@ -7,7 +7,7 @@ import pytest
 
 from collegium.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
 from contracts.adapter.manifest import adapter_digest
-from contracts.errors import TensorMissing
+from contracts.errors import MissingTensorError
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
 from tier_global.coordinator.node_id_cache import FileNodeIdCache
@@ -76,7 +76,7 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
 
 def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
     folder, tensors = folder_of(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
-    with pytest.raises(TensorMissing):
+    with pytest.raises(MissingTensorError):
         folder.files.write_adapter(MANIFEST, [("layer.b", tensors["layer.b"])])
     assert [path for path in folder.path.rglob("*") if path.is_file()] == []
     assert folder.files.write_adapter(MANIFEST, reversed(tensors.items())) == PARENT

@@ -10,7 +10,7 @@ import pytest
 
 from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapter
+from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
 from tests.support.global_sim import (
@@ -187,14 +187,14 @@ def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None
 
 
 def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
-    aggregate = scoring.aggregate_in_turn
+    aggregate = scoring.iter_aggregate
 
     def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
         if any(each.node == NODES[2] for each in contributions):
-            raise InvalidAdapter("the aggregate is not finite")
+            raise InvalidAdapterError("the aggregate is not finite")
         return aggregate(rule, contributions, parent=parent)
 
-    monkeypatch.setattr(scoring, "aggregate_in_turn", overflowing)
+    monkeypatch.setattr(scoring, "iter_aggregate", overflowing)
     assert Voter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
 
 

@@ -92,7 +92,7 @@ def test_the_mean_of_stored_adapters_is_that_of_those_in_memory(tmp_path: Path) 
 
 def test_hospitals_are_folded_in_the_space_of_the_task(tmp_path: Path) -> None:
     initial_adapter, *adapters = (lora_adapter(seed) for seed in range(4))
-    manifest = Manifest.of(initial_adapter)
+    manifest = Manifest.from_tensors(initial_adapter)
     spec = task_spec(manifest, aggregation={"rule": "krum", "byzantine": 1, "space": "updates"})
     into = io.BytesIO()
     write_mean([stored(tensors, tmp_path, manifest) for tensors in adapters], spec, initial_adapter, into)
@@ -102,7 +102,7 @@ def test_hospitals_are_folded_in_the_space_of_the_task(tmp_path: Path) -> None:
 
 
 def broken(data: bytes, which: str) -> bytes:
-    values = len(MANIFEST.head())
+    values = len(MANIFEST.file_header())
     return {
         "shorter": data[:-1],
         "longer": data + b"\0",

@@ -221,7 +221,7 @@ def test_a_round_number_that_no_task_has_is_refused(hospital: HospitalSettings) 
         ({"training": TRAINING | {"trainer": "other"}}, ["custom_trainer"]),
         ({"adapter": ADAPTER | {"rank": 512, "alpha": 512}}, ["extreme_rank"]),
         ({"adapter": ADAPTER | {"alpha": 1e-30}}, ["extreme_alpha"]),
-        ({"adapter": ADAPTER | {"blocks": [0]}}, ["input_blocks_only"]),
+        ({"adapter": ADAPTER | {"layers_to_transform": [0]}}, ["input_blocks_only"]),
         ({"tensor": "embed_tokens.lora_embedding_A"}, ["vocabulary_layers"]),
         ({"adapter": {"method": "full"}}, ["full_fine_tuning"]),
         ({"adapter": {"method": "ia3"}}, []),

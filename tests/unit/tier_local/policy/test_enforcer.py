@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidTaskSpec
+from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from tests.support.local_policies import (
     FLOOR,
@@ -487,7 +487,7 @@ def test_every_rule_has_one_sentence_without_figures() -> None:
 
 def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> None:
     fields = make_spec().model_dump(mode="json", by_alias=True) | {"policy": {"tasks": "any"}}
-    with pytest.raises(InvalidTaskSpec):
+    with pytest.raises(InvalidTaskSpecError):
         TaskSpec.parse(json.dumps(fields).encode())
 
 
