@@ -1,10 +1,10 @@
-"""The network's own server in an inner job: asks every hospital for its part and folds the answers.
+"""Server side of a job: sends the assignment to the sites and aggregates their replies.
 
-Before any of them works, enough must have said that they would: none works, and spends what its policy
-permits in a day, for a job that another one's refusal ends.
+A precheck comes first: no site starts until enough sites have accepted. Otherwise a hospital could spend its
+daily budget on a job that fails because another one refuses.
 
-Runs inside NVFlare's server, sees adapters and sums, never a record; knows no torch. Answers are folded
-in the order of the sites' names, so that the same answers give the same bytes whoever was faster.
+This runs inside NVFlare's server. It sees adapters and loss sums, never records, and does not import torch.
+Replies are aggregated in order of site name, so the result does not depend on arrival order.
 """
 
 import contextlib
@@ -61,28 +61,28 @@ from tier_local.report import ExclusionReason, finite_or_none
 from tier_local.training.scoring import StratumSums
 
 WORK_FOLDER = "work"
-"""In the folder of a job that asks and folds: the adapters on their way, as files without names."""
+"""Subfolder of the job's run folder that holds adapters in transit, as unnamed temporary files."""
 
 _NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK}
 _TASK_CHECK_SECONDS = 0.1
 _MAX_CONCURRENT_FETCHES = 4
 _POLL_SECONDS = 0.1
 _CHUNK_TIMEOUT_SECONDS = 5.0
-"""How long a site may take for one piece of its adapter."""
+"""Timeout for fetching one chunk of a site's adapter."""
 
 
 class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare ships no types
-    """One task to all sites; the outcome goes to a file, written last of all."""
+    """NVFlare workflow that runs one round on all sites, and finally writes an `Outcome` file."""
 
     def __init__(self) -> None:
-        # The answers of sites that fail are looked at here, and are no reason for NVFlare to panic.
+        # Site failures are handled here, so NVFlare must not abort the job on them.
         super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
         self._heartbeats: dict[str, SiteHeartbeat] = {}
 
     def run(self) -> None:
-        """Ask, fold, write; a failure becomes an outcome too, so that nobody waits for nothing."""
+        """Run the round and write its outcome. Failures are written too, so the caller never hangs."""
         workspace, job_id = self.engine.get_workspace(), self.fl_ctx.get_job_id()
-        # Not get_app_config_dir: a provisioned server has no name for the folder.
+        # get_app_config_dir does not work here: a provisioned server has no name for that folder.
         inputs = Path(workspace.get_app_dir(job_id)) / CONFIG_FOLDER
         results = Path(workspace.get_run_dir(job_id))
         try:
@@ -113,11 +113,11 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             parent = _load_adapter(job.adapters[PARENT], spec, inputs, work)
             outcome = _aggregate_training(results / RESULT_FILE, spec, in_order, parent)
             if len(in_order) == 1 and selected.left_out:
-                # All figures would be that one hospital's.
+                # The metrics would describe a single hospital, so omit them.
                 outcome = Outcome(losses_nats=dict.fromkeys(outcome.losses_nats))
         else:
             outcome = _aggregate_losses(spec, in_order)
-        # What lies here at the end is packed up and sent to whoever asked, who has the rest.
+        # NVFlare sends the remaining files to the submitter, who already has the inputs.
         shutil.rmtree(work, ignore_errors=True)
         for files in job.adapters.values():
             for file in files:
@@ -127,7 +127,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         )
 
     def _dry_run(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
-        """What would keep each site from training, and from voting."""
+        """Yield whatever would prevent each site from training or voting."""
         stop = Signal(parent=self.abort_signal)
         with _trigger_at(stop, job.reply_deadline_unix_s):
             for kind in JOB_KIND_LABELS:
@@ -140,7 +140,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 for site in job.sites:
                     if site not in metas:
                         yield DryRunFailure(
-                            site=site, kind=kind, message=f"no answer: {PROCESS_KILLED_MESSAGE}"
+                            site=site, kind=kind, message=f"no reply: {PROCESS_KILLED_MESSAGE}"
                         )
                     elif (failure := decode_failure(metas[site])) is not None:
                         rule = decode_refusal_rule(metas[site])
@@ -151,12 +151,12 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def _collect_replies(
         self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path
     ) -> dict[str, FetchedReply]:
-        """The answers that are here, whole, by the time until which sites may answer."""
+        """Return the replies, by site, that were fully fetched before the reply deadline."""
         stop = Signal(parent=self.abort_signal)
         cell = self.engine.get_cell()
         transport = CellTransport(cell, stop, _CHUNK_TIMEOUT_SECONDS)
         fetches: dict[str, Future[FetchedReply]] = {}
-        # Waits for nobody at the end: a fetch from a site that froze in the middle of its answer is given up.
+        # Not a context manager: shutdown must not wait for a site that froze in mid-transfer.
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
             with _trigger_at(stop, job.reply_deadline_unix_s):
@@ -167,7 +167,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     )
                     remaining -= is_failure(response.meta)
                     if remaining < job.min_sites:
-                        # Whoever asked for the job can ask again soon.
+                        # Too few sites remain. Fail early, so that the submitter can retry.
                         break
                 while wait(fetches.values(), _POLL_SECONDS).not_done and not stop.triggered:
                     pass
@@ -177,13 +177,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             transport.close()
         for site, fetched in fetches.items():
             if fetched.done() and not fetched.cancelled() and (error := fetched.exception()) is not None:
-                self.error(f"the answer of site {site} cannot be kept: {error}")
+                self.error(f"cannot store the reply of site {site}: {error}")
         return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
 
     def _request_work(
         self, job: JobFile, spec: TaskSpec, inputs: Path, work: Path, transport: FileTransport, stop: Signal
     ) -> Iterator[FLModel]:
-        """What the sites say: no, before any of them works, or what came of the work."""
+        """Yield the refusals of the precheck and then, if enough sites accept, the work's replies."""
         accepted, declined = 0, set()
         for response in self._broadcast(job, _build_task(job, spec, {}, is_precheck=True), job.sites, stop):
             if is_failure(response.meta):
@@ -195,7 +195,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 break
         else:
             return
-        # Who answers only the next task would have NVFlare forget the first one twice, and then no other.
+        # If a site replied only to the next task, NVFlare would remove the precheck twice and then stop
+        # removing tasks.
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
         task = _build_task(job, spec, _publish_adapters(job, spec, inputs, work, transport))
         yield from self._broadcast(job, task, set(job.sites) - declined, stop)
@@ -203,14 +204,14 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def _broadcast(
         self, job: JobFile, task: FLModel, sites: Collection[str], stop: Signal
     ) -> Iterator[FLModel]:
-        """Answers as sites announce them, until all have, time is up, or nobody is left who could."""
+        """Send a task and yield replies until all have arrived, `stop` fires, or no site is left."""
         connected = {client.name for client in self.engine.get_clients()}
         targets = [site for site in sorted(sites) if site in connected]
         received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
         self.send_model(_NVFLARE_TASK[job.kind], task, targets, callback=received.put)
         count = 0
         while count < len(targets) and not stop.triggered:
-            # Looked at before the queue: what came just before the end still counts.
+            # Check this before reading the queue, so that a last-moment reply is not lost.
             nobody_left = not self.get_num_standing_tasks()
             try:
                 response = received.get(timeout=_POLL_SECONDS)
@@ -226,7 +227,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         site = _site_name(response)
         earlier = self._heartbeats.get(site)
         heartbeat = decode_heartbeat(site, response.meta).merge(earlier)
-        # In a rehearsal, a yes to voting does not take back a no to training.
+        # In a dry run, accepting the vote must not clear an earlier refusal to train.
         self._heartbeats[site] = heartbeat.model_copy(
             update={"problem": heartbeat.problem or (earlier and earlier.problem)}
         )
@@ -235,7 +236,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 def _publish_adapters(
     job: JobFile, spec: TaskSpec, inputs: Path, work: Path, transport: FileTransport
 ) -> dict[str, FileReference]:
-    """The job's adapters, for the sites to fetch, each as the canonical file of the task's manifest."""
+    """Publish the job's adapters for the sites to fetch, each as its canonical file."""
     return {
         name: publish_adapter(transport, spec.manifest, _load_adapter(files, spec, inputs, work), work)
         for name, files in sorted(job.adapters.items())
@@ -243,7 +244,7 @@ def _publish_adapters(
 
 
 def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
-    """One of the job's adapters, whose artifact came in these pieces; mapped, not read."""
+    """Join an adapter's chunk files and memory-map the result."""
     return extract_adapter(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
@@ -254,7 +255,7 @@ def _site_name(response: FLModel) -> str:
 def _build_task(
     job: JobFile, spec: TaskSpec, adapters: Mapping[str, FileReference], *, is_precheck: bool = False
 ) -> FLModel:
-    """What all sites are sent."""
+    """Build the NVFlare message that is sent to every site."""
     assignment = Assignment(
         kind=job.kind,
         spec=spec.canonical_bytes().decode(),
@@ -265,24 +266,24 @@ def _build_task(
         is_precheck=is_precheck,
         is_dry_run=job.is_dry_run,
     )
-    # NVFlare wants parameters or metrics in every message.
+    # NVFlare requires parameters or metrics in every message.
     return FLModel(metrics={}, meta=encode_assignment(assignment))
 
 
 @dataclass(frozen=True)
 class _SelectedReplies:
-    """The answers that count, by site, and why the other sites have none."""
+    """The successful replies by site, and the reason why each other site is left out."""
 
     replies: Mapping[str, FetchedReply]
     left_out: Mapping[str, ExclusionReason]
 
 
 def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _SelectedReplies:
-    """Part the answers.
+    """Separate successful replies from failed and missing ones.
 
     Raises:
-        InnerRoundError: fewer sites than are needed answered; the first site that failed says why.
-            SiteRefusalError, where its policy refuses.
+        InnerRoundError: Too few sites succeeded. Carries the first failed site's error, and is a
+            `SiteRefusalError` if that site's policy refused.
     """
     failures = {site: decode_failure(response.meta) for site, response in by_site.items()}
     replies = {site: response for site, response in by_site.items() if failures[site] is None}
@@ -301,14 +302,14 @@ def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _Selec
         why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(left_out)
         raise JobFailedError(
-            f"{len(replies)} sites answered, {job.min_sites} must; no answer from {silent}{why}"
+            f"{len(replies)} sites replied, {job.min_sites} are required; no reply from {silent}{why}"
         )
     return _SelectedReplies(replies, left_out)
 
 
 @contextlib.contextmanager
 def _trigger_at(stop: Signal, at_unix_s: float | None) -> Iterator[None]:
-    """Trigger ``stop`` at this time, if there is one and the block has not been left before."""
+    """Trigger `stop` at the given time, if any, unless the block has ended by then."""
     if at_unix_s is None:
         yield
         return
@@ -345,7 +346,7 @@ def _aggregate_training(
 
 
 def _mean_loss_nats(site_losses: Sequence[float | None]) -> float | None:
-    """None where a site withheld its loss, or has none that is finite."""
+    """Return the mean loss, or None if any site's loss is withheld or not finite."""
     losses = [loss for loss in site_losses if loss is not None]
     return finite_or_none(float(np.mean(losses))) if len(losses) == len(site_losses) else None
 

@@ -1,7 +1,8 @@
-"""A hospital's part of a round, in small, for its own doctor: ``python -m tier_local.job.dry_run FOLDER``.
+"""Local trial of a round, run by `collegium hospital doctor` in a subprocess.
 
-The folder has ``site.json`` and ``task.json``, and gets ``checks.jsonl``. The records are read as in a round;
-one step is trained and a few records are measured. Nothing of it is kept, and nothing leaves.
+`python -m tier_local.job.dry_run FOLDER` reads `site.json` and `task.json` from the folder and writes
+`checks.jsonl`. It reads the records as a real round would, trains one step and evaluates a few records. No
+result is kept or sent.
 """
 
 import sys
@@ -38,7 +39,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             round_number=1,
             adapters={},
         )
-        # The hospital's own people ask, and so the hours do not count.
+        # The hospital's own staff run this, so the permitted hours do not apply.
         enforcer = PolicyEnforcer(
             build_job_context(site, assignment), site.policy_file, site.state_folder, ignore_hours=True
         )
@@ -63,7 +64,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         yield note(
             "voting",
             f"no stratum has {min_stratum_records} held-out records here; the network can vote only if its hospitals "
-            "together have so many in one",
+            "together have that many in one stratum",
         )
     if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
@@ -89,18 +90,18 @@ def _run_trial_round(
     encoder = Encoder(load_tokenizer(folder), spec.data)
     limit_to_free_memory()
     learner = Learner(folder, spec.model_copy(update={"training": one_step}), encoder, site.threads)
-    # The hospital does not have the task's first adapter; its numbers change neither time nor memory.
+    # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
     if training.trainer != BUILTIN_TRAINER:
-        return f"the base model measures; the trainer {training.trainer} is installed, and was not tried"
+        return f"evaluation works; the trainer {training.trainer} is installed but was not run"
     learner.train(parent, train_examples[:batch_size], "doctor", 1, lambda _done, _total: None)
-    return "the base model trains a step and measures"
+    return "a training step and an evaluation succeeded"
 
 
 def _main(folder: Path) -> None:
     site, spec = SiteFile.read(folder / "site.json"), TaskSpec.parse((folder / "task.json").read_bytes())
-    # Line by line: what was found stays when the machine kills this process.
+    # Unbuffered, so that earlier results survive if this process is killed.
     with (folder / "checks.jsonl").open("wb", buffering=0) as file:
         for check in _run_checks(site, spec):
             file.write(check.model_dump_json().encode() + b"\n")

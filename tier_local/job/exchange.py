@@ -1,9 +1,10 @@
-"""What the network's server and its hospitals say to each other in an inner job.
+"""Messages and files that the network's server and its sites exchange in a job.
 
-The server reads what it is to do in the job's ``JobFile`` and gives every hospital an ``Assignment``; what
-a hospital works with lies in its own ``SiteFile``, which no job brings, and what it answers is a ``Reply``.
-Over the wire go words and figures only; adapters are files that the other side fetches (``transfers``).
-Imports neither torch nor NVFlare.
+The server reads the job's `JobFile` and sends each site an `Assignment`. A site takes its local settings from
+its own `SiteFile`, which no job can change, and returns a `Reply` or a failure. Messages carry only text and
+numbers in NVFlare's metadata; adapters are fetched separately (`transfers`).
+
+This module imports neither torch nor NVFlare.
 """
 
 import os
@@ -35,7 +36,7 @@ from tier_local.training.scoring import StratumSums
 JobKind = Literal["train", "evaluate"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 PARENT = "parent"
-"""The parent's name among the adapters of an evaluate job."""
+"""Key of the parent among a job's adapters."""
 
 _FAILURE = "failure"
 _ASSIGNMENT = "assignment"
@@ -53,16 +54,16 @@ class _StrictModel(BaseModel):
 class _JsonFile(_StrictModel):
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The description in the file at ``path``."""
+        """Read and validate the JSON file at `path`."""
         return cls.model_validate_json(path.read_bytes())
 
     def write(self, path: Path) -> None:
-        """Write the description to ``path``."""
+        """Write this object to `path` as JSON."""
         path.write_text(self.model_dump_json(indent=2))
 
 
 class JobFile(_JsonFile):
-    """What the server of an inner job needs to know; files are named as they lie beside this one."""
+    """The server's description of a job. File names are relative to this file's folder."""
 
     kind: JobKind
     spec_file: str
@@ -70,45 +71,45 @@ class JobFile(_JsonFile):
     round_number: Annotated[int, Field(ge=1)]
     sites: tuple[SiteName, ...]
     min_sites: int
-    """The job succeeds when so many sites answer."""
+    """Number of successful replies that the job needs."""
     reply_deadline_unix_s: float | None
-    """Sites that have not answered by then are left out; None: the server waits for all of them."""
+    """Sites that have not replied by then are left out. None waits for all sites."""
     adapters: dict[str, tuple[str, ...]]
-    """``parent`` and, in an evaluate job, the candidates: name → the pieces of the canonical file."""
+    """Chunk file names by adapter name: `parent` and, in an evaluate job, the candidates."""
     approved_policy_digests: dict[SiteName, Digest] = {}
-    """The policies that the network approved the task with, of the sites for which it says one."""
+    """The policy digests with which the network approved the task, for sites that have one."""
     is_dry_run: bool = False
-    """Whether the sites only say what would keep them from training and from voting."""
+    """Whether the sites only report what would prevent them from training or voting."""
 
 
 class FileReference(_StrictModel):
-    """Where a file can be fetched: in which process of the job, and under which reference there."""
+    """Address of a published file: the NVFlare cell that serves it, and its id there."""
 
     owner_cell: str
     reference: str
 
 
 class Assignment(_StrictModel):
-    """What the server asks of every hospital."""
+    """The work that the server requests from every site."""
 
     kind: JobKind
     spec: str
     """The task spec's canonical JSON."""
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
-    """The round of the task, by which its learning rate goes."""
+    """The task's round, which determines the learning rate."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
-    """By the names that they have in the ``JobFile``: canonical files of the task's manifest."""
+    """The adapters' canonical files, under the same names as in the `JobFile`."""
     approved_policy_digests: dict[SiteName, Digest] = {}
-    """As in the ``JobFile``; every hospital compares its own with the policy that it has."""
+    """Copied from the `JobFile`. Each site compares its entry with its current policy."""
     is_precheck: bool = False
-    """Whether the hospital is to say no more than whether it would do this; it then has no adapters yet."""
+    """Whether the site only says if it would accept the work. No adapters are included then."""
     is_dry_run: bool = False
-    """Whether it is to check its base model and tokenizer too, before it says so."""
+    """Like `is_precheck`, but the site also checks its base model and tokenizer."""
 
 
 class LossSums(_StrictModel):
-    """``StratumSums`` as they travel: a number for each stratum, in the order of the task's labels."""
+    """Serializable form of `StratumSums`: one entry per stratum, in the order of the task's labels."""
 
     loss_sums_nats: tuple[float, ...]
     records: tuple[Count, ...]
@@ -118,7 +119,7 @@ class LossSums(_StrictModel):
 
     @classmethod
     def from_stratum_sums(cls, sums: StratumSums) -> Self:
-        """The same numbers."""
+        """Convert `StratumSums` to their serializable form."""
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
             records=tuple(sums.record_counts.tolist()),
@@ -127,13 +128,13 @@ class LossSums(_StrictModel):
         )
 
     def to_stratum_sums(self, strata: int) -> StratumSums:
-        """The same numbers.
+        """Convert to `StratumSums`, checking that there are exactly `strata` entries.
 
         Raises:
-            JobFailedError: they are of another number of strata.
+            JobFailedError: The number of strata differs.
         """
         if {len(self.loss_sums_nats), len(self.records)} != {strata}:
-            raise JobFailedError(f"a hospital's answer does not have sums of {strata} strata")
+            raise JobFailedError(f"the reply does not have loss sums for exactly {strata} strata")
         return StratumSums(
             loss_sums=np.array(self.loss_sums_nats, dtype=np.float64),
             record_counts=np.array(self.records, dtype=np.int64),
@@ -143,10 +144,10 @@ class LossSums(_StrictModel):
 
 
 class Reply(_StrictModel):
-    """What a hospital answers that could do its part; figures withheld are 0 records and no losses."""
+    """A site's successful reply. Withheld metrics appear as zero counts and no losses."""
 
     adapter: FileReference | None = None
-    """In a train job."""
+    """The trained adapter; set only in a train job."""
     records: Count = 0
     records_too_long: Count = 0
     trained_tokens: Count = 0
@@ -154,11 +155,11 @@ class Reply(_StrictModel):
     first_loss_nats: float | None = None
     last_loss_nats: float | None = None
     sums: dict[str, LossSums] = {}
-    """Per adapter, in an evaluate job."""
+    """Loss sums by adapter name; set only in an evaluate job."""
 
 
 class SiteFile(_JsonFile):
-    """What one hospital works with; no other hospital and no job has a say in it."""
+    """A site's local settings. Neither jobs nor other sites can change them."""
 
     site: SiteName
     data_folder: Path
@@ -166,24 +167,24 @@ class SiteFile(_JsonFile):
     threads: int
     progress_file: Path
     process_file: Path
-    """Here the hospital's process writes its id, so that its death is noticed."""
+    """The site's job process writes its pid here, so that its death can be detected."""
     recipient: str = "the network's server"
-    """To whom the answer goes, for the hospital's egress log."""
+    """Who receives the replies, as written to the egress log."""
     is_simulated: bool = False
-    """Whether the whole network is this machine; any other site refuses everything while it has no policy."""
+    """Whether the whole network runs on this machine. Only then may a site work without a policy."""
     policy_file: Path | None = None
     """The hospital's own policy."""
     state_folder: Path | None = None
-    """Where the hospital keeps its egress log; there is one wherever there is a policy."""
+    """Holds the egress log. Always set together with `policy_file`."""
     certificate_expires_unix_s: int | None = None
     """Of a site with a kit. The server sees that certificate at every connection."""
 
     @classmethod
     def load(cls, folder: Path, site: str) -> Self:
-        """The site's file in ``folder``.
+        """Read the file `<site>.json` in `folder`.
 
         Raises:
-            InvalidInputError: it is missing or not a site file.
+            InvalidInputError: The file is missing or invalid.
         """
         path = folder / f"{site}.json"
         try:
@@ -197,7 +198,7 @@ class SiteFile(_JsonFile):
 
 
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
-"""Environment variable of a hospital's processes: the folder in which ``NAME.json`` is its ``SiteFile``."""
+"""Environment variable that tells a site's processes which folder holds their `SiteFile`."""
 
 JOB_FILE = "job.json"
 OUTCOME_FILE = "outcome.json"
@@ -205,7 +206,7 @@ RESULT_FILE = "adapter.safetensors"
 
 
 class DryRunFailure(_StrictModel):
-    """Why a hospital would not do a kind of work; ``rule`` is its policy's, where that refuses."""
+    """Why a site could not train or vote in a dry run. `rule` is set if its policy refused."""
 
     site: SiteName
     kind: JobKind
@@ -214,14 +215,14 @@ class DryRunFailure(_StrictModel):
 
 
 class Outcome(_JsonFile):
-    """What the server leaves behind: the network's figures, or why there are none."""
+    """The result file of a job: the network's aggregate metrics, or the reason for failure."""
 
     failure: str | None = None
     exit_code: ExitCode = ExitCode.DONE
     refused_by: SiteName | None = None
-    """The hospital whose policy refuses."""
+    """The site whose policy refused the job."""
     rule: str | None = None
-    """The rule by which it does."""
+    """The policy rule by which that site refused."""
     records: int = 0
     records_too_long: int = 0
     trained_tokens: int = 0
@@ -230,19 +231,19 @@ class Outcome(_JsonFile):
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
     sites: tuple[SiteName, ...] = ()
-    """Those whose answers are in it."""
+    """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}
     dry_run_failures: tuple[DryRunFailure, ...] = ()
-    """In a rehearsal."""
+    """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()
-    """Of those that said anything, also where the job failed."""
+    """The status of every site that replied, even if the job failed."""
 
 
 def load_site_file(site: str) -> SiteFile:
-    """The file of the hospital that this process works for.
+    """Read a site's file from the folder that `COLLEGIUM_SITE_FILES` names.
 
     Raises:
-        InvalidInputError: whoever started this process did not say where it lies, or it is not a site file.
+        InvalidInputError: The variable is not set, or the file is missing or invalid.
     """
     folder = os.environ.get(SITE_FILES_VARIABLE)
     if folder is None:
@@ -251,41 +252,43 @@ def load_site_file(site: str) -> SiteFile:
 
 
 def encode_assignment(assignment: Assignment) -> Meta:
-    """The assignment as a message's metadata."""
+    """Encode an assignment as NVFlare message metadata."""
     return {_ASSIGNMENT: assignment.model_dump(mode="json")}
 
 
 def decode_assignment(meta: Mapping[str, Any]) -> Assignment:
-    """The assignment in a message's metadata.
+    """Decode the assignment in NVFlare message metadata.
 
     Raises:
-        InvalidInputError: there is none, or it is not one.
+        InvalidInputError: It is missing or invalid.
     """
     try:
         return Assignment.model_validate(meta.get(_ASSIGNMENT))
     except ValidationError as error:
-        raise InvalidInputError("the server's task is not an assignment of this version") from error
+        raise InvalidInputError(
+            "the assignment is malformed, or from another version of Collegium"
+        ) from error
 
 
 def encode_reply(reply: Reply) -> Meta:
-    """The reply as a message's metadata."""
+    """Encode a reply as NVFlare message metadata."""
     return {_REPLY: reply.model_dump(mode="json")}
 
 
 def decode_reply(meta: Mapping[str, Any]) -> Reply:
-    """The reply in a message's metadata.
+    """Decode the reply in NVFlare message metadata.
 
     Raises:
-        JobFailedError: there is none, or it is not one.
+        JobFailedError: It is missing or invalid.
     """
     try:
         return Reply.model_validate(meta.get(_REPLY))
     except ValidationError as error:
-        raise JobFailedError("the answer is not a reply of this version") from error
+        raise JobFailedError("the reply is malformed, or from another version of Collegium") from error
 
 
 def encode_failure(error: InnerRoundError) -> Meta:
-    """The error as a message's metadata."""
+    """Encode an error as NVFlare message metadata."""
     failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
     if isinstance(error, PolicyRefusalError):
         failure["rule"] = error.rule.value
@@ -295,43 +298,43 @@ def encode_failure(error: InnerRoundError) -> Meta:
 
 
 def is_failure(meta: Mapping[str, Any]) -> bool:
-    """Whether a message's metadata says that a hospital could not do its part, in whatever words."""
+    """Return whether message metadata reports a failure, without validating that failure."""
     return meta.get(_FAILURE) is not None
 
 
 def decode_failure(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
-    """The error in a message's metadata, if there is one.
+    """Return the exit code and text of the failure in message metadata, or None if there is none.
 
     Raises:
-        JobFailedError: it is not one of this version.
+        JobFailedError: The failure is malformed.
     """
     failure = meta.get(_FAILURE)
     try:
         return None if failure is None else (ExitCode(failure["exit_code"]), str(failure["message"]))
     except (TypeError, KeyError, ValueError) as error:
-        raise JobFailedError("the failure is none of this version") from error
+        raise JobFailedError("the failure is malformed, or from another version of Collegium") from error
 
 
 def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
-    """The rule in a message's metadata by which a hospital's policy refuses, if one does.
+    """Return the policy rule of the refusal in message metadata, or None if it is not a refusal.
 
     Raises:
-        JobFailedError: this version knows no such rule.
+        JobFailedError: The rule is unknown to this version.
     """
     name = meta.get(_FAILURE, {}).get("rule")
     try:
         return None if name is None else Rule(name)
     except ValueError as error:
-        raise JobFailedError("the rule of a refusal is none of this version") from error
+        raise JobFailedError("the refusal names a rule that this version does not know") from error
 
 
 def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
-    """What a site says of itself, to go with the metadata of an answer."""
+    """Encode a site's heartbeat as message metadata, to be merged into its reply."""
     return {_HEARTBEAT: heartbeat.model_dump_json(exclude_defaults=True)}
 
 
 def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
-    """What an answer tells of its site. News that make no sense are not heard: no job fails of them."""
+    """Decode the heartbeat in a site's reply. A malformed one is ignored and never fails the job."""
     try:
         reported = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):

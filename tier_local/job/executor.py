@@ -1,6 +1,6 @@
-"""NVFlare's side of a hospital: hands the server's task to the trainer, and the answer back.
+"""NVFlare executor that passes a site's tasks to `trainer`.
 
-This class is named in the site's list of allowed classes; a job names it and brings no code of its own.
+The site's kit allow-lists this class. A job refers to it by name and brings no code.
 """
 
 import os
@@ -18,18 +18,18 @@ from tier_local.job.transfers import CellTransport
 from tier_local.policy.enforcer import strip_error_details
 
 _CHUNK_TIMEOUT_SECONDS = 30.0
-"""How long the server may take for one piece of an adapter; it has other sites to serve."""
+"""Timeout for fetching one chunk of an adapter. Generous, because the server serves all sites."""
 
 
 class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
-    """Answers every task of a job with the hospital's trainer."""
+    """NVFlare executor that runs every task of a job at a hospital."""
 
     def __init__(self) -> None:
         super().__init__()
         self._transports: list[CellTransport] = []
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
-        """Say which process works for the site, as soon as it does; offer nothing any more at the end."""
+        """Write this process's pid when the run starts, and unpublish its files when the run ends."""
         if event_type == EventType.START_RUN:
             site = load_site_file(fl_ctx.get_identity_name())
             site.process_file.write_text(str(os.getpid()))
@@ -38,11 +38,18 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
                 transport.close()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
-        """The hospital's answer; what goes wrong at the hospital is an answer too."""
+        """Run one task and return the reply as a `Shareable`. Failures are returned, not raised.
+
+        Args:
+            task_name: Unused; the assignment says what to do.
+            shareable: The server's message.
+            fl_ctx: NVFlare's context, which identifies the site.
+            abort_signal: Cancels file transfers when triggered.
+        """
         try:
             site = load_site_file(fl_ctx.get_identity_name())
         except InvalidInputError as error:
-            # The words name the hospital's folders, and without its file nothing permits them to leave.
+            # The message contains local paths, and without a site file no policy permits sending it.
             self.log_error(fl_ctx, str(error))
             return _to_shareable(encode_failure(strip_error_details(error)))
         transport = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
@@ -53,5 +60,5 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
 
 
 def _to_shareable(meta: Meta) -> Any:
-    # NVFlare wants parameters or metrics in every message.
+    # NVFlare requires parameters or metrics in every message.
     return FLModelUtils.to_shareable(FLModel(metrics={}, meta=meta))

@@ -1,7 +1,7 @@
-"""The folder of an inner job, as NVFlare's servers take it: configuration and adapters, and no code.
+"""Writer of NVFlare job folders, which hold configuration and adapters but no code.
 
-The classes that a job names are installed where they run, and stand in the lists of allowed classes of
-the server and the sites. So a site can refuse every job that brings code, and still take part.
+The classes that a job names are installed and allow-listed on the server and the sites. A site can therefore
+reject every job that brings code and still take part.
 """
 
 import json
@@ -22,15 +22,19 @@ TRAIN_TASK, EVALUATE_TASK = "train", "evaluate"
 SITE_CONFIG_FILE = "config_fed_client.json"
 
 _CHUNK_BYTES = 8 << 20
-"""NVFlare takes no larger file than 10 MiB in a job with a submit token."""
+"""NVFlare rejects files above 10 MiB in a job that has a submit token."""
 _SERVER_APP, _SITE_APP = "server", "site"
 _NVFLARE_SERVER_NAME = "server"
 
 
 def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[str, Buffer]) -> Path:
-    """Write the job below ``parent``; equal arguments give equal files. Returns the job's folder.
+    """Write a job folder and return its path. Equal arguments produce identical files.
 
-    ``adapters`` are the bytes of the files that ``job.adapters`` names, by the same names.
+    Args:
+        parent: The folder in which to create it.
+        job: The job's description.
+        spec: The task spec's canonical JSON.
+        adapters: File contents by adapter name, with the same keys as `job.adapters`.
     """
     folder = parent / JOB_NAME
     server, site = folder / _SERVER_APP / CONFIG_FOLDER, folder / _SITE_APP / CONFIG_FOLDER
@@ -40,7 +44,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
         folder / "meta.json",
         {
             "name": JOB_NAME,
-            # To add it, NVFlare's simulator would pack the job a second time, in memory.
+            # If this were missing, NVFlare's simulator would repack the whole job in memory to add it.
             "job_folder_name": JOB_NAME,
             "deploy_map": {_SERVER_APP: [_NVFLARE_SERVER_NAME], _SITE_APP: list(job.sites)},
             "min_clients": job.min_sites,
@@ -51,7 +55,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
         server / "config_fed_server.json",
         {
             "format_version": 2,
-            # How often a site that waits asks for its task; NVFlare's default is 2 seconds.
+            # How often an idle site polls for a task; NVFlare's default is 2 seconds.
             "server": {"task_request_interval": TASK_REQUEST_SECONDS},
             "workflows": [{"id": "inner_round", "path": CONTROLLER_CLASS, "args": {}}],
             "components": [],
@@ -67,7 +71,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
 
 
 def chunk_file_names(prefix: str, data: Buffer) -> tuple[str, ...]:
-    """The files that hold an adapter in a job's folder, in their order."""
+    """Return, in order, the names of the chunk files that hold `data` in a job folder."""
     return tuple(f"{prefix}-{number}" for number in range(math.ceil(len(data) / _CHUNK_BYTES)))
 
 
@@ -88,4 +92,4 @@ SITE_CONFIG = _json(
         "components": [],
     }
 )
-"""All that a job brings to a site; the sites take no other (``orders``)."""
+"""The only file that a job deploys to a site. Sites reject any other (`nvflare_patches.admin_commands`)."""

@@ -1,7 +1,7 @@
-"""What an inner job is asked to do.
+"""The request for one job, independent of the runner that executes it.
 
-Whatever the network's environment, the job is the same folder (``job_folder``), the sites run the same code,
-and their answers are folded in the order of their names: without noise, the same inputs give the same bytes.
+Every runner uses the same job folder and site code, and aggregates replies in order of site name. Without
+noise, equal inputs therefore give identical results.
 """
 
 import time
@@ -21,9 +21,9 @@ _ABANDONED_SECONDS = 10.0
 
 @dataclass(frozen=True)
 class JobRequest:
-    """What an inner job is asked to do; all of it has been checked.
+    """The validated inputs of one job.
 
-    ``adapters`` are canonical files by name: ``parent`` and, in an evaluate job, the candidates.
+    `adapters` maps names to canonical files: `parent` and, in an evaluate job, the candidates.
     """
 
     kind: JobKind
@@ -34,28 +34,28 @@ class JobRequest:
     network: Network
     out_folder: Path
     asked_unix_s: float
-    """When the round was asked for: the network's time for answers counts from here."""
+    """When the round was requested. The network's reply timeout counts from this time."""
     deadline_unix_s: float
     exit_with_parent: int | None
     purpose: str
-    """What the job is for, in the words of who asks; who asks again in the same words gets the same job."""
+    """The caller's idempotency key: a request with the same purpose gets the same job."""
     is_dry_run: bool = False
-    """As in the ``JobFile``; there are no adapters then."""
+    """See `JobFile.is_dry_run`. A dry run has no adapters."""
 
     def check_deadline(self) -> None:
-        """Raise DeadlineExceededError when there is no time left."""
+        """Raise `DeadlineExceededError` if the deadline has passed."""
         if time.time() >= self.deadline_unix_s:
             raise DeadlineExceededError("the deadline passed before the job was done")
 
     @property
     def reply_deadline_unix_s(self) -> float | None:
-        """Sites that have not answered by then are left out; None: nothing but the deadline counts."""
+        """The time after which sites without a reply are left out, or None if the network sets none."""
         if self.network.reply_timeout_seconds is None:
             return None
         return min(self.asked_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
 
     def write_folder(self, parent: Path) -> Path:
-        """Write the job's folder below ``parent``."""
+        """Write the job folder inside `parent` and return its path."""
         network = self.network
         files = {
             name: chunk_file_names(f"adapter-{number}", self.adapters[name])
@@ -68,7 +68,7 @@ class JobRequest:
             round_number=self.round_number,
             sites=tuple(sorted(site.name for site in network.sites)),
             min_sites=network.required_sites,
-            # A job whose asker died before he could abort it is nobody's, and others wait behind it.
+            # Always set a deadline: if the submitter dies before aborting the job, it would block later jobs.
             reply_deadline_unix_s=self.reply_deadline_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
             adapters=files,
             approved_policy_digests=network.approved_policy_digests,

@@ -1,6 +1,6 @@
-"""The sites' answers on the network's server: announced in messages; adapters are fetched and kept on disk.
+"""Fetching, validation and averaging of the sites' replies on the network's server.
 
-The fold reads one tensor after the other: what the server holds of an answer is a tensor.
+Adapters stay on disk. Aggregation reads them one tensor at a time, which keeps the server's memory small.
 """
 
 import os
@@ -32,14 +32,17 @@ from tier_local.training.scoring import StratumSums
 
 
 class StoredAdapter(Mapping[str, FloatArray]):
-    """An adapter in its canonical file, read one tensor at a time."""
+    """An adapter in its canonical file, validated on construction and read one tensor at a time.
+
+    Args:
+        file: The open file. This object takes ownership of it.
+        manifest: The expected tensor names, shapes and dtypes.
+
+    Raises:
+        ProtocolError: The file does not match the manifest; see `Manifest.decode`.
+    """
 
     def __init__(self, file: BinaryIO, manifest: Manifest) -> None:
-        """The file is this object's.
-
-        Raises:
-            InvalidAdapterError, NotSafetensorsError, NonCanonicalFileError: as ``Manifest.decode``.
-        """
         self._file = file
         self._specs = {tensor.name: tensor for tensor in manifest.tensors}
         self._starts_bytes: dict[str, int] = {}
@@ -50,7 +53,7 @@ class StoredAdapter(Mapping[str, FloatArray]):
             end += tensor.size_bytes
         if os.fstat(file.fileno()).st_size != end or os.pread(file.fileno(), len(head), 0) != head:
             file.seek(0)
-            # Says what is wrong.
+            # Raises an error that names the mismatch.
             manifest.decode(file.read())
         manifest.check(self)
 
@@ -68,7 +71,7 @@ class StoredAdapter(Mapping[str, FloatArray]):
 
 @dataclass(frozen=True)
 class FetchedReply:
-    """What a site answered, its adapter from the server's disk; ``meta`` may say why it could not."""
+    """A site's reply with its adapter or loss sums. If the site failed, `meta` holds the failure."""
 
     meta: Mapping[str, Any]
     reply: Reply = field(default_factory=Reply)
@@ -79,13 +82,19 @@ class FetchedReply:
 def fetch_reply(
     meta: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport
 ) -> FetchedReply:
-    """The whole answer to a message with this metadata.
+    """Validate a site's reply and download its adapter, if it has one.
 
-    An adapter lies in the folder ``work``, without a name. A site whose answer is not what the job asks for,
-    or whose adapter does not come, has failed.
+    An invalid reply or a failed download is returned as a failure of that site.
+
+    Args:
+        meta: The metadata of the site's message.
+        job: The job that it replies to.
+        spec: The task, which defines the expected tensors and strata.
+        work: The folder for the adapter's unnamed temporary file.
+        transport: Downloads the adapter.
 
     Raises:
-        OSError: this server's disk has no room.
+        OSError: The server's disk is full.
     """
     try:
         if decode_failure(meta) is not None:
@@ -95,8 +104,8 @@ def fetch_reply(
         if job.kind == "evaluate":
             return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
         if reply.adapter is None:
-            raise JobFailedError("there is no adapter in the answer")
-        file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # the adapter's
+            raise JobFailedError("the reply has no adapter")
+        file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # owned by the StoredAdapter
         transport.fetch(reply.adapter, file, spec.manifest.file_bytes)
         return FetchedReply(meta, reply, adapter=StoredAdapter(file, spec.manifest))
     except (JobFailedError, ProtocolError) as error:
@@ -105,15 +114,22 @@ def fetch_reply(
 
 def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
     if reply.sums.keys() != job.adapters.keys():
-        raise JobFailedError("the answer does not have the sums of the job's adapters")
+        raise JobFailedError("the reply's loss sums do not match the job's adapters")
     return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}
 
 
 def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
-    """Write the canonical file of the mean, in the space of the task's rule, one tensor or module at a time.
+    """Write the unweighted mean of the sites' adapters as a canonical file, one module at a time.
+
+    Args:
+        adapters: One adapter per site, in a fixed order.
+        spec: The task. Its `aggregation.space` selects between averaging the tensors directly and refitting
+            LoRA factors to the mean of their products.
+        parent: The adapter that the round started from.
+        into: The output file.
 
     Raises:
-        NonFiniteError: the mean holds NaN or an infinity.
+        NotFinite: The mean contains NaN or infinity.
     """
     tensors: Iterator[tuple[str, FloatArray]]
     if spec.aggregation.space == "factors":

@@ -1,10 +1,9 @@
-"""Curves that people expect: a network's own figures in MLflow or TensorBoard, round by round.
+"""Experiment tracking: logs a network's per-round metrics to MLflow or TensorBoard.
 
-What goes there is what the network's reports say, so no figure of a single hospital. A tracker that is down
-or slow costs a round some seconds at most and never its result.
+Only network-level metrics are logged, never those of a single hospital. A slow or unavailable tracker delays
+a round by a few seconds at most, and never fails it.
 
-MLflow is spoken to by its REST API (2.0), four calls a report: its client takes seconds to import, and tells
-its makers that it is used.
+MLflow is called through its REST API (2.0), because its client takes seconds to import and sends telemetry.
 """
 
 import logging
@@ -31,9 +30,15 @@ _log = logging.getLogger(__name__)
 def log_round_metrics(
     network: Network, spec: TaskSpec, round_number: int, report: TrainReport | EvaluateReport
 ) -> None:
-    """Send the report's figures to where the network's file says, if anywhere; what fails is only logged.
+    """Send a report's metrics to the network's tracker, if it has one. Failures are only logged.
 
-    Where only one of several hospitals answered, they are that hospital's, and go nowhere.
+    Nothing is sent if only one of several hospitals replied, because the metrics would be that hospital's.
+
+    Args:
+        network: The network's settings, whose `tracking` names the tracker.
+        spec: The task; its name becomes the experiment's.
+        round_number: The step at which the metrics are plotted.
+        report: The round's report.
     """
     if network.tracking is None or (report.sites == 1 and report.sites_left_out):
         return
@@ -45,15 +50,15 @@ def log_round_metrics(
         try:
             send(target, network.name, spec, round_number, figures)
         except _TRACKER_ERRORS as error:
-            # Without the address, which may hold a password.
-            _log.warning("the round's figures did not reach %s: %s", kind, type(error).__name__)
+            # Do not log the URL, which may contain a password.
+            _log.warning("the round's metrics did not reach %s: %s", kind, type(error).__name__)
 
-    # A thread of its own, since neither a server's slow answer nor a hanging disk has another bound.
+    # Use a thread, because nothing else can time out a slow server or a hanging disk.
     thread = threading.Thread(target=work, name="tracking", daemon=True)
     thread.start()
     thread.join(_TIMEOUT_SECONDS)
     if thread.is_alive():
-        _log.warning("the round's figures did not reach %s within %.0f s", kind, _TIMEOUT_SECONDS)
+        _log.warning("the round's metrics did not reach %s within %.0f s", kind, _TIMEOUT_SECONDS)
 
 
 def _collect_metrics(report: TrainReport | EvaluateReport) -> dict[str, float]:
@@ -68,7 +73,7 @@ def _collect_metrics(report: TrainReport | EvaluateReport) -> dict[str, float]:
         }
     else:
         found = {f"heldout_loss_nats/{name}": loss for name, loss in report.losses_nats.items()}
-    return {name: figure for name, figure in found.items() if figure is not None}
+    return {name: number for name, number in found.items() if number is not None}
 
 
 def _to_tensorboard(
@@ -76,17 +81,17 @@ def _to_tensorboard(
 ) -> None:
     from tensorboardX import SummaryWriter
 
-    # TensorBoard reads files by name; their own names have the second only, and two reports may come in one.
+    # TensorBoard orders files by name, and default names have only one-second resolution.
     suffix = f".{time.time_ns()}"
     with SummaryWriter(str(Path(folder) / spec.name / network), filename_suffix=suffix) as writer:
-        for name, figure in figures.items():
-            writer.add_scalar(name, figure, round_number)
+        for name, number in figures.items():
+            writer.add_scalar(name, number, round_number)
 
 
 def _to_mlflow(
     url: str, network: str, spec: TaskSpec, round_number: int, figures: Mapping[str, float]
 ) -> None:
-    """The task is an experiment, and the network's part in it one run, whichever process sends."""
+    """Log to one MLflow experiment per task and one run per network, creating them if needed."""
     now_unix_ms = int(time.time() * 1000)
     api = f"{url.rstrip('/')}/api/2.0/mlflow/"
     with open_client(api, timeout_s=_TIMEOUT_SECONDS / 2) as client:
@@ -114,12 +119,12 @@ def _to_mlflow(
             )["run"]
         )
         metrics = [
-            {"key": name, "value": figure, "timestamp": now_unix_ms, "step": round_number}
-            for name, figure in figures.items()
+            {"key": name, "value": number, "timestamp": now_unix_ms, "step": round_number}
+            for name, number in figures.items()
         ]
         post("runs/log-batch", run_id=run["info"]["run_id"], metrics=metrics)
 
 
 def _quoted(text: str) -> str:
-    """As MLflow's filters want it, which know no escape."""
+    """Quote a string for an MLflow filter, which has no escape syntax."""
     return f'"{text}"' if "'" in text else f"'{text}'"

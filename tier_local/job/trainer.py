@@ -1,9 +1,11 @@
-"""What runs at a hospital: trains or measures on the hospital's records.
+"""Site side of a job: trains or evaluates on the hospital's records, under its policy.
 
-It is installed at the hospital; a job only says what to do (``executor`` is NVFlare's side of it, ``FileTransport``
-the way of adapters). The records never leave this process; what does is an adapter, or sums of losses.
-Errors, refusals and dry runs must not depend on what one record says (ADR 0069): all that can fail without
-records is done before they are read, and records that do not fit the task are skipped and logged locally.
+This code is installed at the hospital; a job only supplies an assignment. `executor` connects it to NVFlare.
+Records never leave this process, only an adapter or loss sums do.
+
+Errors, refusals and dry runs must not depend on the content of any one record (ADR 0069). So everything that
+can fail without records runs before they are read, and records that do not fit the task are skipped and
+logged locally.
 """
 
 import logging
@@ -57,7 +59,7 @@ _log = logging.getLogger(__name__)
 
 
 class _ProgressFile:
-    """Rewrites a site's progress file, but not more often than someone could look; lets the guard look."""
+    """Progress callback that re-checks the policy and rewrites the progress file, rate-limited."""
 
     def __init__(
         self, path: Path, stage: Stage, unit: Literal["steps", "records"], enforcer: Enforcer
@@ -74,10 +76,7 @@ class _ProgressFile:
 
 
 class _SiteJob:
-    """One site at one assignment: its records as examples, and the model.
-
-    ``enforcer`` has the hospital's policy applied before the records are opened and before anything leaves.
-    """
+    """One assignment at one site. The constructor admits the task and loads adapters and model."""
 
     def __init__(
         self, site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
@@ -86,7 +85,7 @@ class _SiteJob:
         self._spec = _admit_task(assignment, enforcer)
         self._work_folder = site.progress_file.parent
         self._trainers_folder = self._work_folder / f"trainer-{site.site}"
-        # What a trainer left that was killed: it may hold records.
+        # A killed trainer may have left records in its folder.
         shutil.rmtree(self._trainers_folder, ignore_errors=True)
         digests = {PARENT: _expected_parent_digest(assignment, self._spec)}
         self._adapters = {
@@ -102,8 +101,8 @@ class _SiteJob:
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
         self._learner = self._load_learner(self._encoder) if is_builtin else None
 
-    def answer(self) -> Reply:
-        """The answer to the server's task."""
+    def run(self) -> Reply:
+        """Train or evaluate, and return the reply that the policy permits."""
         parent = self._adapters[PARENT]
         if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
             answer, records = self._train_or_keep_parent(parent)
@@ -125,11 +124,12 @@ class _SiteJob:
         return _encode(self._site, self._assignment, self._spec, self._encoder, self._enforcer, strict=strict)
 
     def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
-        """Train, and count every outcome that a record could cause as a zero update; also the records used.
+        """Train, turning any failure that a record could cause into a zero update.
 
-        An error or a refusal carries no noise, so it would answer the server's question outside of ε.
+        An error or refusal carries no noise, so it would leak information that ε does not cover. Returns the
+        result and the records used.
         """
-        # By lines, so that the steps are counted whatever the records say.
+        # Count lines, so that the steps are charged regardless of the records' content.
         self._enforcer.begin_work(count_lines(_records_file(self._site, self._assignment)))
         try:
             encoded = self._encode_records()
@@ -143,11 +143,11 @@ class _SiteJob:
             cause = error.detail
         except (InnerRoundError, ProtocolError) as error:
             cause = str(error)
-        except Exception as error:  # Libraries raise what they like, and their words may quote a record.
+        except Exception as error:  # Libraries can raise anything, and messages may quote a record.
             cause = str(to_memory_refusal(error) or redact_error("the work", error))
         else:
             return answer, encoded.records
-        self._enforcer.log_locally(f"nothing was learnt, and the update is noise alone: {cause}")
+        self._enforcer.log_locally(f"training failed, so the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
     def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> SiteResult:
@@ -200,7 +200,7 @@ class _SiteJob:
             return run_trainer(trainer, context)
         except (InnerRoundError, ProtocolError):
             raise
-        except Exception as error:  # Others' code raises what it likes.
+        except Exception as error:  # Third-party code can raise anything.
             raise to_memory_refusal(error) or redact_error(f"the trainer {trainer}", error) from None
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
@@ -209,9 +209,10 @@ class _SiteJob:
         from tier_local.training.learner import Learner
 
         learner = Learner(self._model_folder, self._spec, encoder, self._site.threads)
-        # Raises if the manifest does not fit the model, while the reason may still be told.
+        # Raises if the manifest does not fit the model. No record is open yet, so the cause can still be
+        # reported.
         learner.with_adapter(self._adapters[PARENT])
-        # Now the model's file is in memory too.
+        # Recompute the limit now that the model file is mapped.
         limit_to_free_memory()
         return learner
 
@@ -227,7 +228,7 @@ class _SiteJob:
         return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
 
     def _build_reply(self, answer: SiteResult) -> Reply:
-        """What may leave, on its way."""
+        """Build the reply for a released result, publishing its adapter if it has one."""
         if answer.adapter is None:
             return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in answer.sums.items()})
         return Reply(
@@ -242,7 +243,7 @@ class _SiteJob:
 
 
 def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
-    """The task, once the hospital's policy permits it and what it trains with is here."""
+    """Parse the task spec, and check that the policy permits it and its trainer is installed."""
     spec = TaskSpec.parse(assignment.spec.encode())
     enforcer.admit(spec)
     if assignment.kind == "train":
@@ -251,9 +252,9 @@ def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
 
 
 def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | None:
-    """What the parent's file must have, so that the egress log names what the hospital worked with.
+    """Return the digest that the parent's file must have, so that the egress log is accurate.
 
-    None where the digest covers an outer optimiser's momentum too, which the hospital does not get.
+    Returns None if the digest also covers outer optimizer state, which sites do not receive.
     """
     has_no_optimizer_state = (
         assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
@@ -285,9 +286,9 @@ def _records_file(site: SiteFile, assignment: Assignment) -> Path:
 
 
 def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
-    # Late, so that a refusal comes without the seconds that these imports take.
-    # First, because a thread may be at it (job_process): whoever comes into transformers by another
-    # door meanwhile, finds it half made.
+    # Imported late, so that refusals do not wait for torch. The learner comes first, because `job_process`
+    # may be importing it in another thread, and any other route into transformers would find it half
+    # initialized.
     import tier_local.training.learner  # noqa: F401
     from tier_local.training.encoding import Encoder, load_tokenizer
 
@@ -303,16 +304,16 @@ def _encode(
     *,
     strict: bool,
 ) -> "EncodedDataset":
-    """Read and tokenize the records that the policy permits; unusable ones raise only if ``strict``.
+    """Read and tokenize the records that the policy permits. Unusable ones raise only if `strict`.
 
-    Otherwise a task that leaves out one label would ask whether any patient has it.
+    Raising would let a task that omits one label probe whether any patient has that label.
     """
     reasons: list[str] = []
     on_unusable = None if strict else reasons.append
     records = enforcer.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
         # The encoder would report that as "too long".
-        raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 records to use: all were withdrawn")
+        raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
     encoded = encoder.encode(records, enforcer.check_still_permitted, on_unusable)
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
@@ -323,10 +324,15 @@ def _encode(
 
 
 def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> "EncodedDataset":
-    """Encode the records for the hospital's own doctor. The outcome must not be sent to anyone.
+    """Encode a site's records for `collegium hospital doctor`. The outcome must stay at the hospital.
+
+    Args:
+        site: The site's local settings.
+        assignment: The task, and whether to read training or held-out records.
+        enforcer: The site's policy enforcer.
 
     Raises:
-        InnerRoundError: Something would keep the site from the work, or a record does not fit the task.
+        InnerRoundError: The site could not do the work, or a record does not fit the task.
     """
     spec = _admit_task(assignment, enforcer)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
@@ -336,7 +342,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
 
 
 def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None:
-    """Raise what would keep the site from the work. Counts the lines of the records, and parses none."""
+    """Raise if the site could not do the work. Counts the lines of the records file but parses none."""
     spec = _admit_task(assignment, enforcer)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
@@ -345,14 +351,22 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
 
 
 def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
-    """The site's answer to the server's task, both as a message's metadata; a failure is an answer too.
+    """Run the server's assignment at a site and return the reply. Failures are returned, not raised.
 
-    All that it says, of failures too, goes by the hospital's policy.
+    Everything in the reply, including error messages, has passed the hospital's policy.
+
+    Args:
+        site: The site's local settings.
+        task: Message metadata that holds the `Assignment`.
+        transport: Fetches the input adapters and publishes the trained one.
+
+    Returns:
+        Message metadata with a `Reply` or a failure, and the site's heartbeat.
     """
     try:
         assignment = decode_assignment(task)
     except InvalidInputError as error:
-        # Nothing of the hospital's was touched, and this says nothing but that.
+        # No hospital data was touched, so this error is safe to send.
         return encode_failure(error)
     enforcer = create_enforcer(
         build_job_context(site, assignment),
@@ -362,9 +376,10 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTr
     )
     meta = _run_assignment(site, assignment, enforcer, transport)
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
-    # The summary does not count dry runs, so a mere yes brings no new one.
+    # Dry runs are not counted in the summary, so a successful one needs no new summary.
     if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):
-        # ValueError: a figure beyond the summary's bounds. The answer is paid for, and leaves without one.
+        # ValueError: a value exceeds the summary's limits. The reply is already charged, so send it without a
+        # summary.
         with suppress(PolicyRefusalError, ValueError):
             heartbeat = heartbeat.model_copy(
                 update={"summary": enforcer.export_summary(), "keeps_summary": False}
@@ -383,18 +398,18 @@ def _run_assignment(
             return encode_reply(Reply())
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
-        return encode_reply(_SiteJob(site, assignment, enforcer, transport).answer())
+        return encode_reply(_SiteJob(site, assignment, enforcer, transport).run())
     except ProtocolError as error:
         return encode_failure(enforcer.redact_error(InvalidInputError(str(error))))
     except InnerRoundError as error:
         return encode_failure(enforcer.redact_error(error))
     except OSError as error:
-        # Without the file's name, which is the hospital's.
+        # Omit the file name, which is private to the hospital.
         reason = error.strerror or type(error).__name__
         return encode_failure(
             enforcer.redact_error(JobFailedError(f"a file cannot be read or written: {reason}"))
         )
-    except Exception as error:  # Libraries raise what they like, and their words may quote a record.
+    except Exception as error:  # Libraries can raise anything, and messages may quote a record.
         frames = "".join(traceback.format_tb(error.__traceback__))
         _log.error("the work failed with %s:\n%s", type(error).__name__, frames)
         return encode_failure(
@@ -403,7 +418,7 @@ def _run_assignment(
 
 
 def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
-    """What the site's guard must know of an assignment."""
+    """Build the enforcer's view of an assignment at a site."""
     return JobContext(
         site=site.site,
         use=assignment.kind,

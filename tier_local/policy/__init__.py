@@ -1,0 +1,4 @@
+"""A hospital's policy: schema, enforcement, egress log, consent and differential privacy.
+
+Start with `schema` (the policy file) and `enforcer` (where it is applied).
+"""

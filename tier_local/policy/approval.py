@@ -23,10 +23,10 @@ MAX_OFFERED_TASKS = 16
 
 
 def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
-    """Store a spec that the network sent, as the newest offer. Only the newest `MAX_OFFERED_TASKS` are kept.
+    """Store a task spec that the network sent. Only the newest `MAX_OFFERED_TASKS` are kept.
 
     Raises:
-        InvalidTaskSpecError: The spec's canonical form is too large.
+        InvalidTaskSpec: The spec's canonical form is too large.
         OSError: The state folder cannot be written.
     """
     folder = state_folder / OFFERED_TASKS_FOLDER

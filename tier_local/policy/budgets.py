@@ -1,7 +1,7 @@
-"""What a hospital's budgets have been used for, counted from the rows of its egress log. Pure.
+"""Pure functions that compute budget usage from the rows of a hospital's egress log.
 
-A day is the 24 hours and a year the 365 days up to now, so that no midnight and no New Year gives twice
-as much.
+Days and years are sliding windows (24 hours, 365 days), so a budget cannot be spent twice around midnight or
+New Year.
 """
 
 import math
@@ -14,12 +14,12 @@ YEAR_S = 365 * DAY_S
 
 
 def count_steps_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
-    """Training steps that were begun in the last 24 hours."""
+    """Count the training steps that were started in the last 24 hours."""
     return sum(entry.steps for entry in _training_events(rows) if entry.time_unix_s > now_unix_s - DAY_S)
 
 
 def count_task_steps(rows: Sequence[EgressRow], task_digest: str) -> int:
-    """Training steps that were ever begun for a task."""
+    """Count all training steps that were ever started for a task."""
     return sum(entry.steps for entry in _training_events(rows) if entry.task_digest == task_digest)
 
 
@@ -34,7 +34,7 @@ def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
 
 
 def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
-    """What the departures of the last 365 days cost in privacy."""
+    """Sum the privacy cost (μ²) of the updates that were sent in the last 365 days."""
     return math.fsum(
         row.entry.privacy_cost.mu_squared
         for row in rows
@@ -45,7 +45,15 @@ def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
 
 
 def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_digest: str) -> bool:
-    """Whether an update of this parent was paid for before, so that its bytes may come again for nothing."""
+    """Return whether a noised update for this task and parent was sent before.
+
+    If so, a retry may be able to resend the stored bytes at no further privacy cost.
+
+    Args:
+        rows: The egress log.
+        task_digest: Digest of the task spec.
+        parent_digest: Digest of the adapter that the round starts from.
+    """
     return any(
         isinstance(row.entry, EgressEvent)
         and row.entry.privacy_cost is not None
@@ -55,7 +63,7 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
 
 
 def was_charged(rows: Sequence[EgressRow], payload: Payload) -> bool:
-    """Whether the very same bytes left before, as the noised update that they are."""
+    """Return whether exactly this payload was already sent as a noised update."""
     return any(
         isinstance(row.entry, EgressEvent)
         and row.entry.privacy_cost is not None

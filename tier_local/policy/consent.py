@@ -1,11 +1,13 @@
-"""A hospital's own book of which records it worked with in which round, and of those that were withdrawn.
+"""Consent ledger: which records each round used, and which records were withdrawn.
 
-It never leaves the hospital, and holds keyed hashes, not texts. A round has all records that its work could
-draw from, also where its steps drew only some. Preserved:
+The ledger is a SQLite database that never leaves the hospital. It stores keyed hashes, not text. A round
+counts as using every record that it could sample from, even if its steps drew only some.
 
-* a use is on the disk before its answer leaves;
-* a use and a withdrawal are one transaction each: the withdrawal tells of the use, or the use is refused;
-* without the book's own key nothing is permitted, because no withdrawn record would be recognised.
+Invariants:
+
+* A use is on disk before the reply is sent.
+* Uses and withdrawals are serialized: either the withdrawal reports the use, or the use is refused.
+* Without the ledger's key all work is refused, because withdrawn records could not be recognized.
 """
 
 import hashlib
@@ -32,7 +34,7 @@ _LOCK_TIMEOUT_S = 60.0
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
--- Most rounds have the same records, which are kept once.
+-- Most rounds use the same set of records, so each set is stored once.
 CREATE TABLE IF NOT EXISTS sets (digest BLOB PRIMARY KEY, hashes BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (
     task_name TEXT, task_digest TEXT, round INTEGER, parent_digest TEXT, use TEXT, records BLOB,
@@ -44,7 +46,7 @@ CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLO
 
 @dataclass(frozen=True)
 class RoundInfo:
-    """A round as a hospital knows it: ``round`` leaves aborted ones out, so the chain's may be higher."""
+    """A round as the hospital sees it. `round` skips aborted rounds, so the chain's may be higher."""
 
     task_name: str
     task_digest: str
@@ -55,7 +57,7 @@ class RoundInfo:
 
 @dataclass(frozen=True)
 class RecordUse:
-    """Those of the records that were asked about which went into a round."""
+    """A round, and the hashes of those queried records that it used."""
 
     round_info: RoundInfo
     hashes: frozenset[bytes]
@@ -63,17 +65,17 @@ class RecordUse:
 
 
 class ConsentLedger:
-    """The book within one transaction; see ``open_ledger``."""
+    """The consent ledger within one transaction. Obtain it from `open_ledger`."""
 
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
 
     def hash_records(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
-        """What the book knows records by."""
+        """Return the keyed hashes that identify these records, each given as its messages."""
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """The others, in their order."""
+        """Return the records that were not withdrawn, in their original order."""
         withdrawn = self.withdrawn_hashes()
         return (
             [record for record in records if self._hash(record.messages) not in withdrawn]
@@ -82,10 +84,19 @@ class ConsentLedger:
         )
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
-        """Write that these records went into a round. Raises Refused where one was withdrawn."""
+        """Store that a round used these records.
+
+        Args:
+            round_info: The round.
+            records: All records that it could sample from.
+            now_unix_s: The time to store.
+
+        Raises:
+            PolicyRefusalError: One of the records has been withdrawn in the meantime.
+        """
         hashes = self.hash_records(record.messages for record in records)
         if hashes & self.withdrawn_hashes():
-            raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while they were worked with")
+            raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while the job was using them")
         joined = b"".join(sorted(hashes))
         digest = hashlib.sha256(joined).digest()
         self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
@@ -93,12 +104,12 @@ class ConsentLedger:
         self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
-        """Have these records left out from now on, for ever."""
+        """Permanently exclude the records with these hashes from future work."""
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
     def find_uses(self, hashes: set[bytes]) -> list[RecordUse]:
-        """The rounds that any of these records went into, oldest first."""
+        """Return the rounds that used any of the records with these hashes, oldest first."""
         matches = {
             digest: frozenset(hashes.intersection(_split_hashes(joined)))
             for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
@@ -112,11 +123,11 @@ class ConsentLedger:
         ]
 
     def withdrawn_hashes(self) -> set[bytes]:
-        """The hashes of all records that were withdrawn."""
+        """Return the hashes of all withdrawn records."""
         return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
 
     def vote_groups(self, min_records: int) -> list[list[bytes]]:
-        """Return the groups that were formed with this minimum size; see ``tier_local.policy.vote_groups``."""
+        """Return the stored vote groups that were formed with this minimum size."""
         rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
         return [list(_split_hashes(joined)) for (joined,) in rows]
 
@@ -126,17 +137,17 @@ class ConsentLedger:
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
 
     def keyed_hash(self, content: bytes) -> bytes:
-        """Hash ``content`` with the book's secret key."""
+        """Return the truncated HMAC-SHA256 of `content` under the ledger's secret key."""
         return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
 
     def _hash(self, messages: Sequence[Message]) -> bytes:
-        # Without label and spacing: a record stays the same one when those are corrected.
+        # Ignore label and whitespace, so that correcting them does not change a record's identity.
         text = json.dumps([(message.role, message.content.split()) for message in messages])
         return self.keyed_hash(text.encode())
 
 
 def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
-    """For each task the first round that trained on any of the records, with all that the task trained on."""
+    """Return each task's first training round in `uses`, with the hashes of all its training rounds."""
     first: dict[str, RecordUse] = {}
     for each in uses:
         if each.round_info.use == "train":
@@ -147,10 +158,10 @@ def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
 
 @contextmanager
 def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
-    """The book in a state folder, made if it is not there; what the block wrote is on the disk at its end.
+    """Open or create the ledger in a state folder, and commit durably when the block ends.
 
     Raises:
-        Refused: it cannot be read or written, or its key is not there.
+        PolicyRefusalError: The ledger cannot be read or written, or its key is missing or wrong.
     """
     file = folder / LEDGER_FILE
     try:
@@ -178,6 +189,6 @@ def _load_or_create_key(database: sqlite3.Connection, file: Path) -> bytes:
         database.execute("INSERT INTO key VALUES (?)", (fingerprint,))
     elif known != (fingerprint,):
         raise PolicyRefusalError(
-            Rule.CONSENT, f"{file} is not the key of {LEDGER_FILE}: take both from one backup"
+            Rule.CONSENT, f"{file} is not the key of {LEDGER_FILE}: restore both from the same backup"
         )
     return key

@@ -1,16 +1,15 @@
-"""A hospital's egress log: what left, and what work was begun, in one hash-chained file.
+"""A hospital's egress log: a hash-chained record of data sent and training started.
 
-The file also is the ledger of the hospital's budgets: steps and privacy are counted from its rows, so that
-there is one truth and not two that a crash could part. Preserved whatever is killed when:
+Step, reply and privacy budgets are computed from these rows, so there is no second counter that a crash could
+leave inconsistent. These invariants hold wherever the process is killed:
 
-* a row is on the disk before what it speaks of happens: bytes leave after their row, steps begin after
-  theirs. A crash between the two counts what did not happen, never the other way round;
-* a line that was torn by a crash was never acted upon, and goes before the next row is written;
-* a log that is not as it was written takes no more rows, so that nothing leaves.
+* Write-ahead: a row is on disk before its bytes are sent or its steps start. A crash in between overcounts,
+  and never undercounts.
+* A partial last line was never acted on, and is dropped before the next row is written.
+* A log that fails verification accepts no more rows, so nothing can be sent.
 
-``head.json`` beside it holds the newest row's number and hash, so that rows missing at the end are noticed.
-Who can write both files can rewrite the log: the head's hash belongs on paper, or on another machine, from
-time to time.
+`head.json` holds the newest row's number and hash, which exposes truncation. Anyone who can write both files
+can rewrite the log, so the head's hash should regularly be copied off the machine.
 """
 
 import fcntl
@@ -52,11 +51,11 @@ class _Entry(BaseModel):
     task_digest: Digest
     parent_digest: Digest
     policy_digest: Digest
-    """The policy that permitted it."""
+    """Digest of the policy that was in force."""
 
 
 class Payload(BaseModel):
-    """One thing that left: an adapter as its canonical file, anything else as canonical JSON."""
+    """Size and digest of one item sent: an adapter's canonical file, or else canonical JSON."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
@@ -66,7 +65,7 @@ class Payload(BaseModel):
 
 
 class PrivacyCost(BaseModel):
-    """What an adapter's departure cost in privacy."""
+    """The differential privacy cost of sending one noised update."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
@@ -76,30 +75,30 @@ class PrivacyCost(BaseModel):
     """Squared parameter of Gaussian differential privacy; these add up. 0 when stored bytes are resent."""
     delta: _Positive
     annual_epsilon: Annotated[float, Field(ge=0, allow_inf_nan=False)]
-    """Spent in the 365 days up to this row, with it."""
+    """ε spent in the 365 days up to and including this row."""
 
 
 class TrainingEvent(_Entry):
-    """Training that was begun."""
+    """Log entry for training that was started."""
 
     kind: Literal["training"] = "training"
     steps: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
 
 
 class EgressEvent(_Entry):
-    """Bytes that left, or were about to when the process died."""
+    """Log entry for data that was sent, or was about to be sent when the process died."""
 
     kind: Literal["egress"] = "egress"
     recipient: Annotated[str, Field(min_length=1, max_length=200)]
     payloads: Annotated[tuple[Payload, ...], Field(min_length=1, max_length=8, strict=False)]
     privacy_cost: PrivacyCost | None = None
-    """None where the policy sets no privacy floor, and for what is no adapter."""
+    """None if the policy adds no noise, or if no adapter was sent."""
     depends_on_records: bool = False
     """Whether the records were opened for this reply; such replies count against the policy's limit."""
 
 
 class EgressRow(ChainedRow):
-    """An entry in its place in the log."""
+    """A log entry with its position and hashes in the chain."""
 
     entry: Annotated[TrainingEvent | EgressEvent, Field(discriminator="kind")]
 
@@ -112,7 +111,7 @@ class _Head(BaseModel):
 
 
 class EgressLog:
-    """The log while it is locked; see ``lock_egress_log``."""
+    """A verified, exclusively locked egress log. Obtain it from `lock_egress_log`."""
 
     def __init__(self, folder: Path, descriptor: int, rows: list[EgressRow]) -> None:
         self._folder, self._descriptor = folder, descriptor
@@ -129,7 +128,11 @@ class EgressLog:
         return max((row.entry.time_unix_s for row in self._rows), default=0)
 
     def append(self, entry: TrainingEvent | EgressEvent) -> EgressRow:
-        """Write an entry; it is on the disk when this returns. Raises Refused."""
+        """Append an entry durably and return its row.
+
+        Raises:
+            PolicyRefusalError: The log cannot be written.
+        """
         previous = self._rows[-1] if self._rows else None
         row = EgressRow(
             number=next_number(previous),
@@ -151,10 +154,10 @@ class EgressLog:
 
 @contextmanager
 def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
-    """The log in ``folder``, made if it is not there, for this process alone.
+    """Open or create the egress log in `folder`, verify it, and hold its exclusive lock.
 
     Raises:
-        Refused: it cannot be read or written, or is not as it was written.
+        PolicyRefusalError: The log cannot be read or written, or has been tampered with.
     """
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -170,26 +173,30 @@ def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
 
 
 def read_rows(folder: Path) -> tuple[EgressRow, ...]:
-    """The rows of the log in ``folder``, whole lines only.
+    """Read the egress log in `folder` without locking or verifying it. Skips a partial last line.
 
     Raises:
-        OSError: the log cannot be read.
-        ValueError: a line is not a row; the message names it.
+        OSError: The log cannot be read.
+        ValueError: A line is not a valid row; the message gives its number.
     """
     return tuple(_parse_rows((folder / LOG_FILE).read_bytes()))
 
 
 def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
-    """What is not as it was written. Raises ValueError when the head file is not one."""
+    """Check the rows' hash chain against the head file in `folder`, and return any tampering found.
+
+    Raises:
+        ValueError: The head file is malformed.
+    """
     head = _read_head(folder)
     if head is None:
-        # The first row's head may not have been written when the process died.
+        # A crash can leave a single row without a head file; that is not tampering.
         missing = Tampering("dropped", len(rows) + 1, len(rows) + 1, f"{HEAD_FILE} is missing")
         return check_chain(rows) + ((missing,) if len(rows) > 1 else ())
     problems = check_chain(rows, head.number)
     head_rows = [row for row in rows if row.number == head.number]
     if head_rows and head_rows[0].hash != head.hash:
-        sentence = f"row {head.number} is not the one that {HEAD_FILE} names"
+        sentence = f"row {head.number} does not match the hash in {HEAD_FILE}"
         problems += (Tampering("replaced", head.number, head.number, sentence),)
     return problems
 
@@ -227,7 +234,7 @@ def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:
     if complete_bytes < len(data):
         os.ftruncate(descriptor, complete_bytes)
     if complete_bytes == 0:
-        # A new file's name must outlive the machine's next failure too.
+        # Make the new file's directory entry durable too.
         sync_folder(folder)
 
 
@@ -237,7 +244,7 @@ def _parse_rows(data: bytes) -> Iterator[EgressRow]:
             yield EgressRow.model_validate_json(line)
         except ValidationError as error:
             fault = describe_validation_error(error, "the line")
-            raise ValueError(f"{LOG_FILE} line {number} is not a row: {fault}") from None
+            raise ValueError(f"{LOG_FILE} line {number} is not a valid row: {fault}") from None
 
 
 def _read_head(folder: Path) -> _Head | None:

@@ -1,6 +1,6 @@
-"""A hospital's egress log in short, for the hub. Pure.
+"""Summary of a hospital's egress log for the hub.
 
-It tells of the log's rows, and nothing of records: no digest of what left, no recipient, no rule.
+It contains only totals over log rows: no payload digests, recipients or rule names.
 """
 
 import math
@@ -28,13 +28,19 @@ _KINDS: Mapping[str, DepartureKind] = {
     "refusal": "refusal",
     "failure": "failure",
 }
-"""By a part's name in the log. Dry runs, and summaries themselves, are not counted."""
+"""Maps payload kinds to the summary's kinds. Dry runs and summaries are not counted."""
 
 
 def summarize_egress(
     rows: Sequence[EgressRow], settings: PrivacySettings | None, now_unix_s: int
 ) -> EgressSummary:
-    """The summary of a log, under a policy with this privacy floor."""
+    """Summarize an egress log per task, newest task first, with the privacy budget spent.
+
+    Args:
+        rows: The egress log.
+        settings: The policy's privacy settings, or None if it adds no noise.
+        now_unix_s: The end of the 365-day budget window.
+    """
     events_by_task: dict[str, list[EgressEvent]] = {}
     for row in reversed(rows):
         if (
@@ -43,7 +49,7 @@ def summarize_egress(
             and any(payload.kind in _KINDS for payload in row.entry.payloads)
         ):
             events_by_task.setdefault(row.entry.task_digest, []).append(row.entry)
-    # Those with updates stay longest: a server could else push them out with tasks that are refused.
+    # Prefer tasks with updates, or a server could push them out by sending tasks that get refused.
     kept = set(
         sorted(events_by_task, key=lambda task: not _update_events(events_by_task[task]))[:MAX_SUMMARY_TASKS]
     )
@@ -86,7 +92,7 @@ def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:
 
 
 def _total_privacy_cost(newest_first: Sequence[EgressEvent]) -> Privacy | None:
-    """None where one update left without noise: no ε holds for them together then."""
+    """Return the composed (ε, δ) of a task's updates, or None if any was sent without noise."""
     updates = _update_events(newest_first)
     costs = [entry.privacy_cost for entry in updates if entry.privacy_cost is not None]
     if not costs or len(costs) < len(updates):

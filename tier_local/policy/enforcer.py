@@ -1,10 +1,10 @@
-"""Stands between a hospital's process and everybody else: asks the hospital's policy, and writes what leaves.
+"""Policy enforcer: applies a hospital's policy to a job and logs everything that leaves.
 
-The site's process calls it before records are opened, before training begins, while it goes on, and before
-anything leaves. It is installed code at the hospital; a job brings data, never this. Whatever it reads
-(policy, kill switch, log, clock) it reads at that moment.
+The site's process calls it before records are opened, before and during training, and before any reply is
+sent. It is installed at the hospital and cannot be replaced by a job. The policy, kill switch, egress log and
+clock are read again at every check.
 
-A site without a policy refuses everything, but for the simulator, where a whole network is one machine.
+A site without a policy refuses all work, unless the whole network is simulated on one machine.
 """
 
 import hashlib
@@ -53,30 +53,30 @@ from tier_local.training.records import Record
 from tier_local.training.scoring import StratumSums
 
 CLOCK_TOLERANCE_S = 300
-"""So far the clock may go back: time servers correct it by seconds."""
+"""How far the clock may move backwards, to allow for NTP corrections."""
 _SECONDS_BETWEEN_CHECKS = 1.0
 _LOG_FILE = "site.log"
-_WORK_FAILED = "the work failed at the hospital; its own log says how"
+_WORK_FAILED = "the work failed at the hospital; see its local log for the cause"
 
 
 @dataclass(frozen=True)
 class JobContext:
-    """What a site's process was sent for, and where its hospital's own things lie."""
+    """What the enforcer needs to know about the job that a site is running."""
 
     site: SiteName
     use: DataUse
     parent_digest: str
     data_folder: Path
     recipient: str
-    """To whom the answer goes."""
+    """Who receives the reply, as written to the egress log."""
     approved_policy_digest: str | None
-    """The policy that the network approved the task with, as far as the network says one."""
+    """Digest of the policy with which the network approved the task, if it names one."""
     round_number: int = 1
 
 
 @dataclass(frozen=True)
 class SiteResult:
-    """What a hospital answers: an adapter and figures about its training, or sums of losses."""
+    """The result of a site's job: an adapter and training metrics, or loss sums per adapter."""
 
     adapter: Mapping[str, FloatArray] | None = None
     metrics: Mapping[str, float] = field(default_factory=dict)
@@ -84,19 +84,23 @@ class SiteResult:
 
 
 class Enforcer(Protocol):
-    """Every method but ``redact_error`` raises Refused where the policy forbids to go on."""
+    """The policy checks of one job at one site.
+
+    Call `admit` first. Methods raise `PolicyRefusalError` when the policy forbids continuing; `redact_error`
+    and `log_locally` never do.
+    """
 
     def admit(self, spec: TaskSpec) -> None:
-        """Before anything of the hospital's is opened."""
+        """Check that the task is permitted, and apply the memory limit. Call before opening any record."""
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """The records that were not withdrawn."""
+        """Return the records for which consent has not been withdrawn."""
 
     def check_record_count(self, records: int) -> None:
-        """With the records counted, when nothing is to be done with them yet."""
+        """Check the number of records against the policy, without charging any budget."""
 
     def log_dry_run(self) -> None:
-        """Write the egress row of a yes to a dry run."""
+        """Log a successful dry run as an egress event."""
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
         """Return the indices of the records to evaluate, and for each whether it is reported in the pool."""
@@ -105,38 +109,43 @@ class Enforcer(Protocol):
         """Return the minimum number of records that a count or a sum may describe."""
 
     def withholds_metrics(self) -> bool:
-        """Return whether the policy lets nothing about the records leave without noise."""
+        """Return whether the policy forbids sending anything about the records without noise."""
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        """Which records may be trained on, by how many tokens the model would learn to say of each."""
+        """Return for each record whether its completion is short enough to be trained on."""
 
     def begin_work(self, records: int) -> None:
-        """With the records counted, before the work on them begins."""
+        """Check the number of records and, for training, charge the steps to the budgets."""
 
     def limit_gpu(self) -> None:
-        """Once torch is there, before it takes a GPU."""
+        """Apply the GPU memory limit. Call after importing torch and before it uses a GPU."""
 
     def check_still_permitted(self) -> None:
-        """Between steps."""
+        """Re-check policy and kill switch, at most once per second. Call between steps."""
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        """With the records that an answer was made of, before it is let out."""
+        """Write to the consent ledger which records a round used. Call before `release_result`."""
 
     def export_summary(self) -> EgressSummary | None:
-        """The egress log in short, if the policy shares it; it is in that log when this returns."""
+        """Return a summary of the egress log and log its release, or None if it is not shared."""
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """What may leave in place of the answer; it is in the egress log when this returns."""
+        """Return the form of a result that may be sent, after writing it to the egress log.
+
+        Args:
+            parent: The adapter that training started from; noise is applied to the difference.
+            result: The raw result. Depending on the policy it is noised and loses its metrics.
+        """
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """What may be said of an error."""
+        """Return the form of an error that may be sent, and log the original locally."""
 
     def log_locally(self, message: str) -> None:
-        """A line for the hospital's own log."""
+        """Append a line to the hospital's local log, which never leaves."""
 
 
 class AllowAllEnforcer:
-    """Permits everything and writes nothing."""
+    """Enforcer for a simulated site without a policy: permits everything and logs nothing."""
 
     def admit(self, spec: TaskSpec) -> None:
         pass
@@ -188,20 +197,28 @@ class AllowAllEnforcer:
 
 
 class DenyAllEnforcer(AllowAllEnforcer):
-    """Permits nothing: a deployed site without a policy."""
+    """Enforcer for a deployed site without a policy: refuses everything."""
 
     def admit(self, spec: TaskSpec) -> None:
-        raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
+        raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        raise PolicyRefusalError(Rule.POLICY_FILE, "this site was given no policy")
+        raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         return error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
 
 
 class PolicyEnforcer:
-    """Enforces the policy in a file."""
+    """Enforcer that applies a policy file. See `Enforcer` for the methods.
+
+    Args:
+        job_context: The job to be checked.
+        policy_file: The hospital's policy.
+        state_folder: Holds the egress log, the consent ledger, stored updates and the local log.
+        now_unix_s: The clock.
+        ignore_hours: Skip the `hours` rule, for checks that the hospital's own staff run.
+    """
 
     def __init__(
         self,
@@ -228,7 +245,8 @@ class PolicyEnforcer:
             _require_reply_quota(policy, log, now_unix_s)
             if self._job_context.use == "train":
                 _require_steps(policy, spec, log, now_unix_s)
-                # A retry may resend bytes that are paid for; that shows when the parent is here.
+                # A retry may resend an update that was already charged. That is known only once the parent
+                # has arrived.
                 if not budgets.has_charged_update(log.rows, spec.digest, self._job_context.parent_digest):
                     self._privacy_cost(policy.privacy, log, now_unix_s, is_paid=False)
         resources.limit_memory(policy.resources)
@@ -313,7 +331,7 @@ class PolicyEnforcer:
             return None
         self._require_in_force(policy)
         if not policy.approves(ZERO_DIGEST if self._spec is None else self._spec.digest):
-            raise PolicyRefusalError(Rule.TASKS, "a summary goes only with a reply about an approved task")
+            raise PolicyRefusalError(Rule.TASKS, "a summary is sent only with a reply about an approved task")
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             summary = summarize_egress(log.rows, policy.privacy, now_unix_s)
@@ -363,13 +381,13 @@ class PolicyEnforcer:
                 error if policy is not None and policy.share_error_messages else strip_error_details(error)
             )
         if isinstance(error, PolicyRefusalError) and error.rule is Rule.EGRESS_LOG:
-            # There is no log that could take a row; the sentence says just that.
+            # The egress log is unusable, so this refusal cannot be logged. It reveals nothing else.
             return redacted
         try:
             with lock_egress_log(self._state_folder) as log:
                 time_unix_s = max(int(self._now_unix_s()), log.newest_unix_s)
                 if self._has_read_records and policy is not None and _is_over_quota(policy, log, time_unix_s):
-                    # Jobs that ran at the same time used it up, so this job's outcome must not leave.
+                    # Concurrent jobs used up the quota, so the outcome of this job must not be revealed.
                     redacted = PolicyRefusalError(
                         Rule.REPLIES_PER_DAY, "the limit was reached during the work"
                     )
@@ -394,13 +412,14 @@ class PolicyEnforcer:
         return self._spec
 
     def _permitting_policy(self, spec: TaskSpec) -> Policy:
-        """The policy as it is now, once nothing in its text forbids the work."""
+        """Re-read the policy and return it, raising if a stateless rule forbids the job."""
         policy = read_policy(self._policy_file)
         self._require_in_force(policy)
         approved = self._job_context.approved_policy_digest
         if approved is not None and approved != policy.digest:
             raise PolicyRefusalError(
-                Rule.POLICY_CHANGED, f"the policy is {policy.digest}, the network approved {approved}"
+                Rule.POLICY_CHANGED,
+                f"the policy's digest is {policy.digest}, but the network approved {approved}",
             )
         request = WorkRequest.from_spec(spec, self._job_context.use, self._job_context.data_folder)
         for refusal in find_refusals(policy, request, self._now_unix_s()):
@@ -412,21 +431,22 @@ class PolicyEnforcer:
         require_kill_switch_off(self._policy_file, policy)
         if policy.site != self._job_context.site:
             raise PolicyRefusalError(
-                Rule.SITE, f"the policy is for {policy.site}, this is {self._job_context.site}"
+                Rule.SITE, f"the policy is for {policy.site}, but this site is {self._job_context.site}"
             )
 
     def _checked_time(self, log: EgressLog) -> int:
         now_unix_s = int(self._now_unix_s())
         if now_unix_s < log.newest_unix_s - CLOCK_TOLERANCE_S:
             raise PolicyRefusalError(
-                Rule.CLOCK, f"it is {now_unix_s}, and the egress log has a row of {log.newest_unix_s}"
+                Rule.CLOCK,
+                f"the clock ({now_unix_s}) is behind the egress log's newest row ({log.newest_unix_s})",
             )
         return max(now_unix_s, log.newest_unix_s)
 
     def _add_noise(
         self, settings: PrivacySettings, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
     ) -> tuple[Tensors, PrivacyCost | None]:
-        """Return this assignment's stored update, or else store one with fresh noise; and its cost."""
+        """Return the noised update and its cost, reusing the stored one if this is a retry."""
         spec = self._admitted()
         path = stored_updates.build_update_path(
             self._state_folder,
@@ -438,7 +458,7 @@ class PolicyEnforcer:
             withdrawn=self._withdrawn,
         )
         if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
-            # A process that was killed between storing and logging has not paid yet.
+            # If the process was killed between storing and logging, the update is not charged yet.
             is_paid = budgets.was_charged(log.rows, _build_payloads(spec, SiteResult(adapter=stored))[0])
             return stored, self._privacy_cost(settings, log, now_unix_s, is_paid=is_paid)
         privacy_cost = self._privacy_cost(settings, log, now_unix_s, is_paid=False)
@@ -449,7 +469,7 @@ class PolicyEnforcer:
     def _privacy_cost(
         self, settings: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
     ) -> PrivacyCost | None:
-        """What the departure of an adapter costs; nothing for stored bytes that were charged before."""
+        """Return the cost of sending an update (zero if `is_paid`), raising if it exceeds the budget."""
         if settings is None:
             return None
         cost = 0.0 if is_paid else privacy.mu_squared_per_update(settings)
@@ -458,7 +478,7 @@ class PolicyEnforcer:
         if epsilon > settings.max_epsilon_per_year and not is_paid:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
-                f"the year's ε would be {epsilon:.3f}, the policy permits {settings.max_epsilon_per_year}",
+                f"annual ε would be {epsilon:.3f}, but the policy permits {settings.max_epsilon_per_year}",
             )
         return PrivacyCost(
             clip_norm=settings.clip_norm,
@@ -490,7 +510,17 @@ class PolicyEnforcer:
 def create_enforcer(
     job_context: JobContext, policy_file: Path | None, state_folder: Path | None, *, is_simulated: bool
 ) -> Enforcer:
-    """The guard of a site's process; ``is_simulated``: the site is one of the simulator's."""
+    """Return the policy enforcer for one job at one site.
+
+    Args:
+        job_context: The job to be checked.
+        policy_file: The hospital's policy, or None.
+        state_folder: Holds its egress log, or None.
+        is_simulated: True if the whole network runs on this machine.
+
+    Returns:
+        A `PolicyEnforcer` if both paths are set. Otherwise allow-all in a simulation, deny-all elsewhere.
+    """
     if policy_file is not None and state_folder is not None:
         return PolicyEnforcer(job_context, policy_file, state_folder)
     return AllowAllEnforcer() if is_simulated else DenyAllEnforcer()
@@ -504,7 +534,7 @@ def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: in
     min_records = max(policy.min_records, policy.min_group_records)
     if records < min_records:
         raise PolicyRefusalError(
-            Rule.MIN_RECORDS, f"there are {records} records to use, the policy wants {min_records}"
+            Rule.MIN_RECORDS, f"there are {records} usable records, but the policy requires {min_records}"
         )
     # Rounded like the count that is reported, so that probing the limit does not give the exact one.
     records -= records % policy.min_group_records
@@ -512,7 +542,7 @@ def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: in
     epochs = spec.training.steps * min(spec.training.batch_size, records) / records
     if training and max_epochs is not None and epochs > max_epochs:
         raise PolicyRefusalError(
-            Rule.EPOCHS_PER_ROUND, f"the task means {epochs:.2f} epochs, the policy permits {max_epochs}"
+            Rule.EPOCHS_PER_ROUND, f"the task needs {epochs:.2f} epochs, but the policy permits {max_epochs}"
         )
 
 
@@ -535,20 +565,20 @@ def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: i
     if work.max_steps_per_day is not None and day_steps > work.max_steps_per_day:
         raise PolicyRefusalError(
             Rule.STEPS_PER_DAY,
-            f"24 hours would see {day_steps} steps, the policy permits {work.max_steps_per_day}",
+            f"that would be {day_steps} steps in 24 hours, but the policy permits {work.max_steps_per_day}",
         )
     task_steps = budgets.count_task_steps(log.rows, spec.digest) + steps
     if work.max_steps_per_task is not None and task_steps > work.max_steps_per_task:
         raise PolicyRefusalError(
             Rule.STEPS_PER_TASK,
-            f"the task would have {task_steps} steps, the policy permits {work.max_steps_per_task}",
+            f"the task would reach {task_steps} steps, but the policy permits {work.max_steps_per_task}",
         )
 
 
 def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
     payloads = []
     if result.adapter is not None:
-        # Piece by piece: with full fine-tuning this is as large as the model.
+        # Hash in chunks: with full fine-tuning the adapter is as large as the model.
         hashed = hashlib.sha256()
         for chunk in spec.manifest.iter_chunks(result.adapter):
             hashed.update(chunk)
@@ -566,7 +596,7 @@ def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
 
 
 def _sums_as_text(sums: StratumSums) -> dict[str, list[str]]:
-    # As text: canonical JSON knows no NaN, and no integer above 2^53.
+    # Canonical JSON cannot represent NaN or integers above 2^53, so use strings.
     return {
         "loss_sums": [repr(float(value)) for value in sums.loss_sums],
         "record_counts": [str(int(value)) for value in sums.record_counts],
@@ -580,18 +610,18 @@ def _json_payload(kind: Any, body: dict[str, Any]) -> Payload:
 
 
 def strip_error_details(error: InnerRoundError) -> InnerRoundError:
-    """What of an error may be said where nothing permits its words."""
+    """Return an error of the same kind with a fixed message that reveals nothing about the hospital."""
     if isinstance(error, ModelNotFoundError):
         return ModelNotFoundError(
             "the base model is missing; at the hospital run `collegium hospital fetch-model`"
         )
     if isinstance(error, InvalidInputError):
-        return InvalidInputError("the hospital's input is wrong; its own log says how")
+        return InvalidInputError("the hospital's input is invalid; see its local log for the cause")
     return JobFailedError(_WORK_FAILED)
 
 
 def _append_site_log(state_folder: Path, message: str) -> None:
-    """A line in the hospital's own log; that it cannot be written must not hide what it would say."""
+    """Append a line to the local log. Failure to open it is ignored, so it cannot mask an error."""
     try:
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(

@@ -1,4 +1,4 @@
-"""What a network approves in its hospitals' names: the digests of their policies as they are now."""
+"""The network policy: the digests of all its hospitals' policies, which the node approves."""
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
@@ -9,28 +9,30 @@ from tier_local.rules import Rule
 
 
 def build_network_policy(network: Network) -> NetworkPolicy:
-    """The network's policy.
+    """Build the network policy from the current policy digest of each site.
 
     Raises:
-        Refused: a hospital's policy cannot be read.
+        PolicyRefusalError: A hospital's policy cannot be read.
     """
     return NetworkPolicy(sites={site.name: _site_policy_digest(site) for site in network.sites})
 
 
 def pin_approved_policies(network: Network, digest: str | None) -> Network:
-    """The network with what it approved in its sites' names, so that each site can compare.
+    """Return the network with each site's approved policy digest set, for the sites to check.
 
-    ``digest`` is what the network's approval on chain names, or None where nobody says.
+    Args:
+        network: The network's settings.
+        digest: The network policy digest that was approved on chain. With None, nothing is pinned.
 
     Raises:
-        Refused: the network's policy is another one by now, or a hospital's cannot be read.
+        PolicyRefusalError: The network policy has changed since, or a hospital's policy cannot be read.
     """
     if digest is None:
         return network
     policy = build_network_policy(network)
     if policy.digest != digest:
         raise PolicyRefusalError(
-            Rule.POLICY_CHANGED, f"the network's policy is {policy.digest}, it approved {digest}"
+            Rule.POLICY_CHANGED, f"the network policy's digest is {policy.digest}, but {digest} was approved"
         )
     return network.model_copy(
         update={"sites": tuple(_pin_policy_digest(site, policy) for site in network.sites)}

@@ -1,18 +1,19 @@
-"""Clipping, noise, and what they cost: differential privacy of one hospital's updates.
+"""Hospital-level differential privacy: the Gaussian mechanism and its accountant.
 
-An update is what training changed: the trained adapter less its parent, all tensors as one vector. It is
-scaled down to at most ``clip_norm`` C and every number gets Gaussian noise of standard deviation z·C, z the
-noise multiplier. Whatever the hospital's records are, its clipped updates are at most 2·C apart; so one
-departure is μ-GDP with μ = 2/z (Gaussian differential privacy: Dong, Roth and Su 2019, arXiv:1905.02383)
-for the *whole* of a hospital's records, hence for any patient's, whoever reads the update, the network's own
-server included. Departures compose by adding up μ², also when each depends on the ones before (Smith and
-Thakurta 2022, arXiv:2210.17520), and μ-GDP is (ε, δ)-DP with δ = Φ(μ/2 − ε/μ) − e^ε·Φ(−μ/2 − ε/μ) (Balle and
-Wang 2018, arXiv:1805.06530), exactly.
+An update is the trained adapter minus its parent, with all tensors taken as one vector. It is clipped to L2
+norm C (`clip_norm`), and each value gets Gaussian noise with standard deviation z·C (z is
+`noise_multiplier`).
 
-The noise is fresh randomness from the operating system at every call. It is never derived from the update:
-equal replies would then reveal equal updates. A retry resends stored bytes instead (``stored_updates``).
+Two clipped updates differ by at most 2·C whatever the records are, so each release is μ-GDP with μ = 2/z
+(Gaussian differential privacy: Dong, Roth and Su 2019, arXiv:1905.02383). The unit of privacy is the
+hospital's whole dataset, which covers every patient against every reader, including the network's server.
+Releases compose by summing μ², also adaptively (Smith and Thakurta 2022, arXiv:2210.17520). μ-GDP is exactly
+(ε, δ)-DP with δ = Φ(μ/2 − ε/μ) − e^ε·Φ(−μ/2 − ε/μ) (Balle and Wang 2018, arXiv:1805.06530).
 
-Not covered: that numbers of finite precision are not quite Gaussian (Mironov 2012).
+Each call draws fresh noise from the operating system. It is never derived from the update, because equal
+replies would then reveal equal updates. A retry resends stored bytes instead (`stored_updates`).
+
+Floating-point attacks on the noise (Mironov 2012) are not covered.
 """
 
 import math
@@ -31,21 +32,21 @@ _SENSITIVITY_IN_CLIP_NORMS = 2.0
 _MAX_EPSILON = 1e6
 _BISECTIONS = 200
 _SAFETY_FACTOR = 1 + 1e-9
-"""More than all that the arithmetic here is wrong by, so that an ε errs to the safe side."""
+"""Exceeds the total rounding error here, so ε is never underestimated."""
 _ERFCX_SERIES_THRESHOLD = 25.0
-"""From here on erfcx is computed from its asymptotic series, whose error is below 1e-15 by then."""
+"""From this argument on, erfcx uses its asymptotic series (error below 1e-15)."""
 _BLOCK_SIZE = 1 << 15
-"""So many numbers get their noise at a time."""
+"""Number of values that are noised at a time."""
 _UNIFORM_BITS = 53
 
 
 def mu_squared_per_update(settings: PrivacySettings) -> float:
-    """What one departure under ``settings`` costs; costs add up."""
+    """Return the privacy cost μ² of one noised update. Costs compose by addition."""
     return (_SENSITIVITY_IN_CLIP_NORMS / settings.noise_multiplier) ** 2
 
 
 def compute_delta(epsilon: float, mu: float) -> float:
-    """The least δ with which μ-GDP is (ε, δ)-DP."""
+    """Return the smallest δ for which a μ-GDP mechanism is (ε, δ)-DP."""
     if mu <= 0:
         return 0.0
     near, far = epsilon / mu - mu / 2, epsilon / mu + mu / 2
@@ -58,7 +59,10 @@ def compute_delta(epsilon: float, mu: float) -> float:
 
 
 def compute_epsilon(total_mu_squared: float, delta: float) -> float:
-    """An ε, never below the least one, with which departures of this total cost are (ε, δ)-DP together."""
+    """Return a tight upper bound on ε at the given δ for releases whose μ² sum to the given total.
+
+    Returns infinity if ε exceeds about 1e6.
+    """
     mu = math.sqrt(total_mu_squared)
     if compute_delta(0.0, mu) <= delta:
         return 0.0
@@ -74,13 +78,22 @@ def compute_epsilon(total_mu_squared: float, delta: float) -> float:
 
 
 def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySettings) -> dict[str, FloatArray]:
-    """Return ``parent`` plus the clipped update plus fresh noise, read-only. Each call is one release.
+    """Clip the update `trained - parent`, add fresh Gaussian noise, and add it back to `parent`.
 
-    With full fine-tuning the update is as large as the model. So it is never held, but made block by block
-    twice: for its norm, and for the result, which goes into a file.
+    Each call is one release and must be charged. With full fine-tuning the update is as large as the model,
+    so it is computed block by block, twice: once for its norm and once for the result. An update whose norm
+    is not finite counts as zero.
+
+    Args:
+        parent: The adapter that training started from.
+        trained: The trained adapter, with the same names, shapes and dtypes (float16 or float32).
+        settings: The clip norm and noise multiplier.
+
+    Returns:
+        The noised adapter, as read-only views of a temporary file.
 
     Raises:
-        OSError: there is no room for it.
+        OSError: The disk has no room for the result.
     """
     manifest = Manifest.from_tensors(trained)
     norm = math.sqrt(
@@ -89,12 +102,12 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySetti
 
     def clipped(update: Float64Array) -> Float64Array:
         if not math.isfinite(norm):
-            # No bound holds for it, so that nothing of it may count.
+            # It cannot be clipped, so discard it entirely.
             return np.zeros_like(update)
         return update * (settings.clip_norm / max(norm, settings.clip_norm))
 
     deviation = settings.noise_multiplier * settings.clip_norm
-    # The parent is added last. The server chooses it, so its rounding must only see what has noise already.
+    # Add the parent last: the server chooses it, so rounding must only affect values that are already noised.
     noised = (
         _cast_like(old, old + (clipped(update) + deviation * _sample_normals(len(old)))).tobytes()
         for old, update in _iter_update_blocks(parent, trained)
@@ -103,14 +116,14 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySetti
 
 
 def _cast_like(like: FloatArray, values: Float64Array) -> FloatArray:
-    # Noise may lead beyond what a float16 can hold, and infinities are no adapter.
+    # Noise can overflow float16, and an adapter must be finite.
     max_value = float(np.finfo(like.dtype).max)
     bounded = np.clip(values, -max_value, max_value)
     return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
 
 
 def _iter_update_blocks(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Float64Array]]:
-    """Each block of the parent and what training changed in it; in float64 no square of that overflows."""
+    """Yield each block of the parent with its update, in float64 so that squares cannot overflow."""
     for new, old in blocks([trained, parent], _BLOCK_SIZE):
         yield old, new.astype(np.float64) - old.astype(np.float64)
 
@@ -120,7 +133,7 @@ def _sample_normals(count: int) -> Float64Array:
     pairs = (count + 1) // 2
     stream = os.urandom(16 * pairs)
     integers = np.frombuffer(stream, dtype="<u8") >> np.uint64(64 - _UNIFORM_BITS)
-    # In (0, 1]: the logarithm of 0 is no number.
+    # Uniform in (0, 1], to avoid log(0).
     uniforms = (integers.astype(np.float64) + 1.0) / float(1 << _UNIFORM_BITS)
     radii = np.sqrt(-2.0 * np.log(uniforms[:pairs]))
     angles = 2.0 * np.pi * uniforms[pairs:]

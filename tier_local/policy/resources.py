@@ -1,4 +1,4 @@
-"""Bounds on what a site's process takes of the machine, kept by the kernel and by torch's allocator."""
+"""Memory and GPU limits for a site's process, enforced by the kernel and torch's allocator."""
 
 import os
 import resource
@@ -13,27 +13,27 @@ from tier_local.policy.schema import ResourceLimits
 from tier_local.rules import Rule
 
 _FREE_MEMORY_FRACTION = 0.95
-"""The kernel and others need some too."""
+"""Leaves headroom for the kernel and other processes."""
 _UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
-"""What the kernel can give to nobody else, by its names in /proc/meminfo."""
+"""Fields of /proc/meminfo that count memory the kernel cannot reclaim."""
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 _NVIDIA_FOLDER = Path("/proc/driver/nvidia/gpus")
 
 
 def hide_gpus(limits: ResourceLimits) -> None:
-    """Hide all GPUs from this process where none is permitted. Call it before torch looks for one."""
+    """Hide all GPUs from this process if the policy permits none. Call before torch initializes CUDA."""
     if limits.gpu_memory_fraction is None:
         os.environ["CUDA_VISIBLE_DEVICES"] = ""
 
 
 def limit_memory(limits: ResourceLimits) -> None:
-    """Bound this process's memory for good, and hide all GPUs where none is permitted.
+    """Apply the policy's memory limit to this process irreversibly, and hide GPUs if none is permitted.
 
-    Call it before torch looks for a GPU. RLIMIT_DATA counts what a process can write to, shared libraries'
-    and the allocator's pages among it, and not the base model's file, which is mapped to be read.
+    Call before torch initializes CUDA. `RLIMIT_DATA` counts writable memory, including that of shared
+    libraries and the allocator. The base model's read-only mapping does not count.
 
     Raises:
-        Refused: the process has more already.
+        PolicyRefusalError: The limit cannot be set.
     """
     hide_gpus(limits)
     if limits.max_memory_bytes is None:
@@ -47,20 +47,20 @@ def limit_memory(limits: ResourceLimits) -> None:
 
 
 def count_gpus() -> int:
-    """How many GPUs the machine has, whether or not this process may use them."""
+    """Return the number of NVIDIA GPUs in the machine, including those hidden from this process."""
     return len(list(_NVIDIA_FOLDER.iterdir())) if _NVIDIA_FOLDER.is_dir() else 0
 
 
 def limit_to_free_memory() -> None:
-    """Bound this process's memory by what the machine has free now.
+    """Limit this process's memory to what is currently free on the machine.
 
-    Past it, an allocation fails, and the work can say so; else the kernel kills the process without a word.
-    Not where there is a GPU: its driver takes memory in ways of its own.
+    Running out then raises an error that can be reported, instead of invoking the kernel's OOM killer. Does
+    nothing on machines with a GPU, whose driver allocates memory in its own way.
     """
     if count_gpus():
         return
     own = psutil.Process().memory_info()
-    # What this process reads of files, above all of the base model's, has to stay in memory beside.
+    # Leave room for this process's mapped files, above all the base model.
     limit = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
     soft = max(0, limit) if hard == resource.RLIM_INFINITY else max(0, min(limit, hard))
@@ -68,10 +68,10 @@ def limit_to_free_memory() -> None:
 
 
 def _free_bytes() -> Iterator[int]:
-    """What nobody has written to: of the machine, and of the groups of processes that this one is in."""
+    """Yield the free bytes of the machine and of each cgroup that contains this process."""
     lines = (line.split() for line in Path("/proc/meminfo").read_text().splitlines())
     kilobytes = {name.rstrip(":"): int(amount) for name, amount, *_ in lines}
-    # Not the kernel's own "MemAvailable": it takes the caches of some file systems for used.
+    # MemAvailable is not used, because it counts the caches of some file systems as used.
     yield (
         kilobytes["MemTotal"]
         + kilobytes["SwapFree"]
@@ -86,7 +86,7 @@ def _free_bytes() -> Iterator[int]:
 
 
 def limit_gpu(limits: ResourceLimits) -> None:
-    """Bound torch's share of the GPU's memory, where there is one. Imports torch."""
+    """Limit torch to the policy's fraction of GPU memory, if a GPU is available. Imports torch."""
     import torch
 
     if limits.gpu_memory_fraction is not None and torch.cuda.is_available():
@@ -94,16 +94,16 @@ def limit_gpu(limits: ResourceLimits) -> None:
 
 
 def uses_gpu() -> bool:
-    """Whether this process has taken a GPU. Imports torch."""
+    """Return whether this process has initialized CUDA. Imports torch."""
     import torch
 
     return bool(torch.cuda.is_initialized())  # type: ignore[no-untyped-call]
 
 
 def to_memory_refusal(error: Exception) -> PolicyRefusalError | None:
-    """The refusal that an error means which came of one of these bounds; None for any other error."""
+    """Convert an out-of-memory error to a policy refusal. Return None for any other error."""
     if not is_out_of_memory(error):
         return None
     if type(error).__name__ == "OutOfMemoryError":
-        return PolicyRefusalError(Rule.GPU, "the process reached its share of the GPU's memory")
+        return PolicyRefusalError(Rule.GPU, "the process reached its GPU memory limit")
     return PolicyRefusalError(Rule.MEMORY, "the process reached its memory limit")

@@ -1,10 +1,9 @@
-"""A hospital's own policy: what the hub and the network may have done with its records.
+"""Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
-A JSON file at the hospital, ``collegium.policy/1``; ``docs/policy.md`` explains every field. Every field has
-to be there: null says on purpose that something has no limit, and nothing is permitted by having been
-forgotten. The file is read anew whenever it is needed.
+The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/policy.md`). Every field is
+required, so an omission can never permit anything: `null` means "no limit". The file is never cached.
 
-Not here: where the rules are applied (``guard``), and what was used up already (``budgets``).
+`enforcer` applies the policy, and `budgets` counts usage against its limits.
 """
 
 import json
@@ -50,19 +49,19 @@ def _validate_time_zone(name: str) -> str:
     try:
         ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise ValueError("not a time zone that this machine knows") from error
+        raise ValueError("unknown time zone; use an IANA name such as Europe/Berlin") from error
     return name
 
 
 def _validate_absolute_path(path: str) -> str:
     if not Path(path).is_absolute() or ".." in Path(path).parts:
-        raise ValueError("an absolute path without '..' is needed")
+        raise ValueError("must be an absolute path without '..'")
     return path
 
 
 def _validate_file_name(name: str) -> str:
     if Path(name).name != name or name in (".", ".."):
-        raise ValueError("a file's name without a folder is needed")
+        raise ValueError("must be a file name without a folder")
     return name
 
 
@@ -77,7 +76,7 @@ class _PolicyModel(BaseModel):
 
 
 class Dataset(_PolicyModel):
-    """A folder of records, and what they may be used for."""
+    """A folder of records and the purposes for which it may be used."""
 
     folder: Annotated[
         str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_validate_absolute_path)
@@ -86,7 +85,7 @@ class Dataset(_PolicyModel):
 
 
 class WorkLimits(_PolicyModel):
-    """How much training; null is no limit. A day is any 24 hours."""
+    """Limits on the amount of training. Null means no limit; a day is a sliding 24-hour window."""
 
     max_steps_per_round: Steps | None
     max_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
@@ -95,10 +94,10 @@ class WorkLimits(_PolicyModel):
 
 
 class ResourceLimits(_PolicyModel):
-    """What the site's process may take of the machine.
+    """Limits on the memory and GPU use of the site's process.
 
-    ``max_memory_bytes`` bounds what the process writes to (``RLIMIT_DATA``); the base model's file is only
-    mapped, and does not count. ``gpu_memory_fraction``: null permits no GPU at all.
+    `max_memory_bytes` limits writable memory (`RLIMIT_DATA`); the memory-mapped base model does not count. A
+    `gpu_memory_fraction` of null forbids GPU use.
     """
 
     max_memory_bytes: Annotated[int, Field(ge=1 << 28, le=1 << 46)] | None
@@ -106,42 +105,42 @@ class ResourceLimits(_PolicyModel):
 
 
 class TimeWindow(_PolicyModel):
-    """From one time of day to another; past midnight where the second is not later. Equal: 24 hours."""
+    """A daily time window. It wraps past midnight if `end` <= `start`; equal times mean 24 hours."""
 
     days: Annotated[tuple[Day, ...], Field(min_length=1, max_length=7)]
-    """The days on which the window begins."""
+    """The weekdays on which the window starts."""
     start: ClockTime
     end: ClockTime
 
 
 class AllowedHours(_PolicyModel):
-    """When work is permitted, by the clock on the wall in a time zone."""
+    """The times at which work is permitted, in local time of one time zone."""
 
     time_zone: Annotated[str, StringConstraints(max_length=100), AfterValidator(_validate_time_zone)]
     windows: Annotated[tuple[TimeWindow, ...], Field(min_length=1, max_length=50)]
 
     def contains(self, now_unix_s: float) -> bool:
-        """Whether a moment lies in a window."""
+        """Return whether the given time falls in one of the windows."""
         local = datetime.fromtimestamp(now_unix_s, tz=UTC).astimezone(ZoneInfo(self.time_zone))
         today, yesterday = _DAYS[local.weekday()], _DAYS[(local - timedelta(days=1)).weekday()]
         return any(_covers(window, local.time(), today, yesterday) for window in self.windows)
 
 
 class PrivacySettings(_PolicyModel):
-    """Every update is clipped and gets Gaussian noise before it leaves; ``privacy`` says what that means."""
+    """Differential privacy settings: every update is clipped and gets Gaussian noise at the site."""
 
     clip_norm: Annotated[float, Field(gt=0, le=1e6)]
     noise_multiplier: Annotated[float, Field(ge=0.01, le=1e6)]
     """Standard deviation of the noise as a multiple of the clip norm."""
     delta: Annotated[float, Field(ge=1e-15, le=0.01)]
     max_epsilon_per_year: Annotated[float, Field(gt=0, le=1000)]
-    """A year is any 365 days."""
+    """Privacy budget over a sliding window of 365 days."""
     metrics: Literal["exact", "withheld"]
-    """Counts and losses carry no noise: ``withheld`` keeps them in, and with them every evaluation."""
+    """Counts and losses carry no noise. `withheld` keeps them at the site and refuses all evaluations."""
 
 
 class Policy(_PolicyModel):
-    """What a hospital permits; read with ``read_policy``."""
+    """A hospital's policy. Load it with `read_policy`."""
 
     schema_version: Literal["collegium.policy/1"] = Field(alias="schema")
     site: SiteName
@@ -149,11 +148,11 @@ class Policy(_PolicyModel):
     """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
     base_models: Digests | AnyValue
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
-    """What base models may be held in."""
+    """Numeric precisions in which a base model may be loaded."""
     trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | AnyValue
-    """Training code by name: ``builtin``, and what this hospital has installed."""
+    """Permitted trainers by name: `builtin`, or plugins that this hospital has installed."""
     max_completion_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
-    """Records with longer answers are not trained on: a model may say word for word what it learnt."""
+    """Records with longer completions are not trained on, because a model may repeat them verbatim."""
     datasets: Annotated[tuple[Dataset, ...], Field(min_length=1, max_length=100)]
     work: WorkLimits
     resources: ResourceLimits
@@ -165,19 +164,19 @@ class Policy(_PolicyModel):
     """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacySettings | None
     share_error_messages: bool
-    """Whether the text of an error may leave. It never does once records were opened."""
+    """Whether error messages may be sent to the server. They never are once records were opened."""
     share_egress_summary: bool
-    """Whether a summary of the egress log goes with the answers, for the network to declare at the hub."""
+    """Whether replies include a summary of the egress log, which the network reports to the hub."""
     kill_switch_file: Annotated[
         str, StringConstraints(min_length=1, max_length=255), AfterValidator(_validate_file_name)
     ]
-    """While a file of this name lies beside the policy, nothing is permitted."""
+    """All work is refused while a file of this name exists in the policy's folder."""
 
     @model_validator(mode="after")
     def _folders_are_named_once(self) -> Self:
         folders = [dataset.folder for dataset in self.datasets]
         if len(set(folders)) != len(folders):
-            raise ValueError("datasets: each folder appears once")
+            raise ValueError("datasets: each folder may be listed only once")
         return self
 
     @property
@@ -195,28 +194,34 @@ class Policy(_PolicyModel):
 
     @property
     def withholds_metrics(self) -> bool:
-        """Whether noised updates are the only results that may leave: no counts, losses or votes."""
+        """Whether only noised updates may leave the hospital: no counts, losses or votes."""
         return self.privacy is not None and self.privacy.metrics == "withheld"
 
 
 @dataclass(frozen=True)
 class WorkRequest:
-    """What somebody wants done at a hospital, as far as it can be judged before its records are opened."""
+    """The properties of a job that a policy can check before any record is opened."""
 
     use: DataUse
     task_digest: str
     base_model_digest: str
     precision: Precision
     trainer: str | None
-    """None in an evaluation, which is nobody's but ours."""
+    """None for an evaluation, which always uses the built-in code."""
     steps: int
     """Training steps; 0 in an evaluation."""
     data_folder: Path | None
-    """None where it is not known yet: a policy's folders are not compared then."""
+    """None if not known yet; any dataset of the policy then matches."""
 
     @classmethod
     def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
-        """What a task's job wants."""
+        """Build the request for one job of a task.
+
+        Args:
+            spec: The task.
+            use: Whether the job trains or evaluates.
+            data_folder: The folder of records that the job would read, if known.
+        """
         trains = use == "train"
         return cls(
             use=use,
@@ -231,16 +236,26 @@ class WorkRequest:
 
 @dataclass(frozen=True)
 class Refusal:
-    """A rule that forbids a wish, and why, in words for the hospital's own people."""
+    """A violated policy rule, with an explanation that is meant for the hospital's staff only."""
 
     rule: Rule
     detail: str
 
 
 def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
-    """Every rule that forbids the wish, by the policy's text and the time alone."""
+    """Yield every stateless policy rule that the request violates.
+
+    Budgets and the kill switch depend on stored state and are checked by the enforcer.
+
+    Args:
+        policy: The hospital's policy.
+        request: The work that is asked for.
+        now_unix_s: The current time, compared with the policy's hours.
+    """
     if policy.hours is not None and not policy.hours.contains(now_unix_s):
-        yield Refusal(Rule.HOURS, f"no window of hours is open ({policy.hours.time_zone})")
+        yield Refusal(
+            Rule.HOURS, f"the current time is outside the policy's hours ({policy.hours.time_zone})"
+        )
     if not policy.approves(request.task_digest):
         yield Refusal(
             Rule.TASKS,
@@ -253,30 +268,31 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
         )
     if policy.precisions != "any" and request.precision not in policy.precisions:
         yield Refusal(
-            Rule.PRECISIONS, f"a base model in {request.precision} is not among the policy's precisions"
+            Rule.PRECISIONS, f"the precision {request.precision} is not among the policy's precisions"
         )
     if policy.trainers != "any" and request.trainer is not None and request.trainer not in policy.trainers:
         yield Refusal(Rule.TRAINERS, f"the trainer {request.trainer} is not among the policy's trainers")
     if not _permits_use(policy, request):
         yield Refusal(
             Rule.DATASETS,
-            f"to {request.use} on {request.data_folder or 'records'} is not among the policy's data sets",
+            f"the policy's datasets do not permit '{request.use}' on {request.data_folder or 'any folder'}",
         )
     max_steps = policy.work.max_steps_per_round
     if max_steps is not None and request.steps > max_steps:
         yield Refusal(
             Rule.STEPS_PER_ROUND,
-            f"the task wants {request.steps} steps in a round, the policy permits {max_steps}",
+            f"the task needs {request.steps} steps per round, but the policy permits {max_steps}",
         )
     if request.use == "evaluate" and policy.withholds_metrics:
-        yield Refusal(Rule.METRICS, "an evaluation's answer is figures, and privacy.metrics withholds them")
+        yield Refusal(Rule.METRICS, "an evaluation returns metrics, but privacy.metrics withholds them")
 
 
 def read_policy(path: Path) -> Policy:
-    """The policy in the file at ``path``, as it is now.
+    """Read and validate a policy file.
 
     Raises:
-        Refused: it is missing, not a plain file that only its owner can write, or not the schema.
+        PolicyRefusalError: The file is missing or invalid, is not a regular file, or could have been written
+            by another user.
     """
     try:
         data = _read_safely(path)
@@ -288,7 +304,7 @@ def read_policy(path: Path) -> Policy:
 
 
 def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
-    """Raises Refused while the kill switch is on, or cannot be looked for."""
+    """Raise `PolicyRefusalError` if the kill switch file exists or cannot be checked."""
     switch = policy_file.parent / policy.kill_switch_file
     try:
         switch.lstat()
@@ -296,7 +312,7 @@ def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
         return
     except OSError as error:
         raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch}: {error.strerror}") from error
-    raise PolicyRefusalError(Rule.KILL_SWITCH, f"{switch} is there")
+    raise PolicyRefusalError(Rule.KILL_SWITCH, f"the kill switch {switch} exists; delete it to resume work")
 
 
 def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> bool:
@@ -315,18 +331,18 @@ def _permits_use(policy: Policy, request: WorkRequest) -> bool:
 
 
 def _read_safely(path: Path) -> bytes:
-    """The file's bytes. Raises OSError, and ValueError where somebody else could have written them."""
+    """Read the file, raising ValueError if another user could have written it."""
     _require_trusted_owner(path.parent.stat(), f"the folder {path.parent}")
-    # Not blocking: opening a pipe that nobody writes to would wait for ever.
+    # O_NONBLOCK: opening a FIFO without a writer would block forever.
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     with os.fdopen(descriptor, "rb") as file:
         status = os.fstat(descriptor)
         if not stat.S_ISREG(status.st_mode):
-            raise ValueError("not a plain file")
+            raise ValueError("not a regular file")
         _require_trusted_owner(status, "the file")
         data = file.read(MAX_POLICY_BYTES + 1)
     if len(data) > MAX_POLICY_BYTES:
-        raise ValueError(f"a policy has at most {MAX_POLICY_BYTES} bytes")
+        raise ValueError(f"the file is larger than {MAX_POLICY_BYTES} bytes")
     return data
 
 
@@ -339,13 +355,13 @@ def _require_trusted_owner(status: os.stat_result, what: str) -> None:
 
 def _parse(data: str) -> Policy:
     try:
-        # Before the schema, which would take the last of two fields of one name.
+        # Pydantic would silently keep the last of two duplicate keys, so check for them first.
         json.loads(data, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant)
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None
     except RecursionError:
-        raise ValueError("nested too deep") from None
+        raise ValueError("the JSON is nested too deeply") from None
 
 
 def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -356,4 +372,4 @@ def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _reject_json_constant(name: str) -> float:
-    raise ValueError(f"{name} is no number of a policy")
+    raise ValueError(f"{name} is not a valid number in a policy")

@@ -1,8 +1,8 @@
-"""Noised updates that a site keeps, so that a retried assignment gets the same bytes and is charged once.
+"""Cache of noised updates, so that a retried assignment gets the same bytes and is charged once.
 
-An update is found by what was asked, never by what the records or the training gave. So whether two replies
-are equal tells the server only what it knows already, and whether the hospital withdrew records in between.
-Callers hold the egress log's lock.
+The cache key depends on the request, never on the records or the training result. Equal replies therefore
+tell the server only what it already knows, and whether records were withdrawn in between. Callers must hold
+the egress log's lock.
 """
 
 import hashlib
@@ -74,7 +74,7 @@ def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
         OSError: There is no room for it.
     """
     path.parent.mkdir(mode=0o700, exist_ok=True)
-    # Before the write, so that the bound holds wherever this process is killed.
+    # Prune before writing, so that the limit holds even if this process is killed.
     keep_newest(path, MAX_STORED_UPDATES)
     with atomic_writer(path, is_private=True) as file:
         file.writelines(manifest.iter_chunks(update))

@@ -8,7 +8,7 @@ every difference of sums from any two votes on the same adapter, is then made of
 * The other members are never regrouped: old group minus new group would be the missing record.
 * New records wait until there are enough of them for a group.
 
-The groups are stored in the hospital's record book (``consent``), as keyed hashes.
+The groups are stored in the hospital's consent ledger (`consent`), as keyed hashes.
 """
 
 import json
@@ -26,7 +26,7 @@ def select_records(
     """Choose the records of a vote, and store the groups that new records form.
 
     Args:
-        ledger: The hospital's record book, within a transaction.
+        ledger: The hospital's consent ledger, within a transaction.
         records: The held-out records that fit the task and were not withdrawn.
         data: The task's description of its records.
         min_records: Minimum group size. With 1 there is nothing to hide, and all records are used.
