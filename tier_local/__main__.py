@@ -15,12 +15,12 @@ def _follow_parent() -> None:
     try:
         follow_parent(parent)
     except ParentExitedError as gone:
-        sys.exit(f"tier_local: {gone}")
+        sys.exit(f"error: {gone}")
 
 
 if __name__ == "__main__":
     # Before the imports of the rest, which take a second: a parent that dies meanwhile leaves no orphan.
     _follow_parent()
-    from tier_local.cli.jobs import main
+    from tier_local.cli.jobs import app
 
-    sys.exit(main())
+    app(prog_name="python -m tier_local")

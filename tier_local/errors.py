@@ -1,8 +1,8 @@
 """The one error tree of an inner round; each error knows the exit code it ends the command with."""
 
 import re
-from enum import IntEnum
 
+from collegium.cli.exit_codes import ExitCode
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
@@ -10,16 +10,6 @@ _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
 
 PROCESS_KILLED_MESSAGE = f"its process was killed, mostly because the machine's memory was full ({REDUCE_MEMORY_HINT}), or it is cut off"
 """Why a site falls silent before time is up. The system says nothing to a process that it kills."""
-
-
-class ExitCode(IntEnum):
-    """What the command ``python -m tier_local`` says when it ends."""
-
-    DONE = 0
-    FAILED = 1
-    BAD_INPUT = 2
-    REFUSED = 3
-    DEADLINE_PASSED = 4
 
 
 class InnerRoundError(Exception):
@@ -45,7 +35,7 @@ class ModelNotFoundError(InvalidInputError):
 class DeadlineExceededError(InnerRoundError):
     """The deadline came before the result."""
 
-    exit_code = ExitCode.DEADLINE_PASSED
+    exit_code = ExitCode.TIMED_OUT
 
 
 class PolicyRefusalError(InnerRoundError):

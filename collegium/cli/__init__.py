@@ -1,0 +1,1 @@
+"""The `collegium` command: subcommand loading, output and exit codes."""

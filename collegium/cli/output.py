@@ -1,39 +1,45 @@
-"""How commands answer: one JSON envelope on stdout with ``--json``, words for people on stderr, exit codes.
+"""Output and error handling shared by all `collegium` commands.
 
-Exit codes: 0 done, 1 failed, 2 bad usage or input, 3 refused or not allowed, 4 timed out.
+Results go to stdout; errors, prompts and progress go to stderr. With `--json`, stdout holds exactly one JSON
+envelope: `{"ok": true, "data": ...}` or `{"ok": false, "error": {"code": ..., "message": ...}}`.
 """
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from enum import IntEnum
 from functools import wraps
 from inspect import Parameter, Signature, isfunction, signature
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, get_args
 
 import typer
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.client.errors import HubError, HubRejectedError
 from contracts.errors import ProtocolError
 
 if TYPE_CHECKING:
-    from contracts.api.base import ResponseModel as Answered
+    from pydantic import BaseModel
+    from rich.progress import TaskID
 
-_REFUSED = (401, 403, 409, 412)
+    from collegium.system.checks import Check
 
+_REFUSAL_STATUSES = (401, 403, 409, 412)
 
-class ExitCode(IntEnum):
-    """What a command's exit code says."""
+Item = TypeVar("Item", bound="BaseModel")
+Parameters = ParamSpec("Parameters")
 
-    DONE = 0
-    FAILED = 1
-    BAD_INPUT = 2
-    REFUSED = 3
-    TIMED_OUT = 4
+JsonOption = Annotated[bool, typer.Option("--json", help="Print the result as one JSON object.")]
 
 
 class CommandError(Exception):
-    """A command cannot do its work; the message says what to do next."""
+    """A command failed for a reason that the user can act on.
+
+    Args:
+        message: The cause and the remedy.
+        code: Stable error code for the JSON envelope.
+        exit_code: The process exit code.
+    """
 
     def __init__(self, message: str, *, code: str = "failed", exit_code: ExitCode = ExitCode.FAILED) -> None:
         super().__init__(message)
@@ -42,110 +48,180 @@ class CommandError(Exception):
 
 
 def bad_input(message: str, code: str) -> CommandError:
-    """What a command raises for wrong usage or input."""
+    """Return a `CommandError` for invalid usage or input (exit code 2)."""
     return CommandError(message, code=code, exit_code=ExitCode.BAD_INPUT)
-
-
-JsonOption = Annotated[bool, typer.Option("--json", help="Answer with one JSON envelope on stdout.")]
 
 
 @dataclass(frozen=True)
 class CommandResult:
-    """What a command has to say: facts for programs, one sentence for people."""
+    """The result of a command: `data` is printed with `--json`, `text` without it."""
 
     data: Mapping[str, Any]
     text: str
 
 
-Item = TypeVar("Item", bound="Answered")
-Parameters = ParamSpec("Parameters")
+def print_json(envelope: Mapping[str, object]) -> None:
+    """Print a JSON envelope on stdout, as one line."""
+    typer.echo(json.dumps(envelope))
+
+
+def print_result(data: Mapping[str, object], text: str, as_json: bool) -> None:
+    """Print a command's result on stdout.
+
+    Args:
+        data: The machine-readable result.
+        text: The human-readable result; nothing is printed if it is empty.
+        as_json: Whether to print `data` in a JSON envelope instead of `text`.
+    """
+    if as_json:
+        print_json({"ok": True, "data": data})
+    elif text:
+        typer.echo(text)
+
+
+def print_status(message: str) -> None:
+    """Print a progress or diagnostic message on stderr."""
+    typer.echo(message, err=True)
+
+
+def fail(
+    exit_code: ExitCode, message: str, as_json: bool, details: Mapping[str, object] | None = None
+) -> NoReturn:
+    """Print an error on stderr and exit.
+
+    Args:
+        exit_code: The process exit code. Its name in lower case is the default error code.
+        message: The cause and the remedy.
+        as_json: Whether to also print an error envelope on stdout.
+        details: More fields for the envelope's `error` object; may override `code`.
+    """
+    print_status(f"error: {message}")
+    if as_json:
+        error = {"code": exit_code.name.lower(), "message": message, **(details or {})}
+        print_json({"ok": False, "error": error})
+    raise typer.Exit(exit_code)
+
+
+def exit_with_checks(checks: "Iterable[Check]", as_json: bool) -> NoReturn:
+    """Print a `doctor` command's checks as they arrive, and exit with code 1 if any failed."""
+    from collegium.system.checks import all_pass, format_checks
+
+    results = []
+    for check in checks:
+        results.append(check)
+        if not as_json:
+            typer.echo(format_checks([check]))
+    if as_json:
+        print_json({"ok": all_pass(results), "data": {"checks": [check.model_dump() for check in results]}})
+    raise typer.Exit(ExitCode.OK if all_pass(results) else ExitCode.FAILED)
+
+
+@contextmanager
+def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
+    """Show progress bars on stderr if it is a terminal.
+
+    Yields:
+        A function `update(label, completed, total)`; each label gets its own bar.
+    """
+    from rich.console import Console
+    from rich.progress import Progress
+
+    console = Console(stderr=True)
+    with Progress(console=console, transient=True, disable=not console.is_terminal) as bars:
+        task_ids: dict[str, TaskID] = {}
+
+        def update(label: str, completed: int, total: int) -> None:
+            if label not in task_ids:
+                task_ids[label] = bars.add_task(label)
+            bars.update(task_ids[label], completed=completed, total=total)
+
+        yield update
+
+
+def list_result(items: Iterable[Item], format_item: Callable[[Item], str], if_empty: str) -> CommandResult:
+    """Build the result of a `list` command, with one line for each item.
+
+    Args:
+        items: API response models. In JSON, amounts stay decimal strings, as in the API.
+        format_item: Formats one item as a line.
+        if_empty: Printed on stderr if there are no items, so that stdout stays empty.
+    """
+    models = list(items)
+    if not models:
+        print_status(if_empty)
+    data = {"items": [model.model_dump(mode="json") for model in models]}
+    return CommandResult(data, "\n".join(map(format_item, models)))
 
 
 def result_command(command: Callable[..., CommandResult]) -> Callable[..., None]:
-    """Make a function that gives an ``CommandResult`` a command, which also takes ``--json``.
+    """Wrap a function that returns a `CommandResult` as a Typer command.
 
-    A parameter ``Annotated[Thing, make]`` gets what the function ``make`` gives; in its place, the command
-    line has the options of ``make``.
+    The wrapper adds `--json`, prints the result, and turns expected errors into exit codes. It also injects
+    dependencies, like FastAPI's `Depends`: a parameter `Annotated[T, factory]` receives the return value of
+    `factory`, whose own parameters become options of the command.
     """
-    makers: dict[str, Callable[..., object]] = {}
+    factories: dict[str, Callable[..., object]] = {}
     options: dict[str, Parameter] = {}
     for name, parameter in signature(command).parameters.items():
         match get_args(parameter.annotation):
-            case (_, make) if isfunction(make):
-                makers[name] = make
-                options |= signature(make).parameters
+            case (_, factory) if isfunction(factory):
+                factories[name] = factory
+                options |= signature(factory).parameters
             case _:
                 options[name] = parameter
     options["as_json"] = Parameter("as_json", Parameter.KEYWORD_ONLY, default=False, annotation=JsonOption)
 
-    def run(**given: object) -> None:
-        as_json = bool(given["as_json"])
+    def run(**values: object) -> None:
+        as_json = bool(values["as_json"])
         try:
-            made = {name: _call(make, given) for name, make in makers.items()}
-            answer = _call(command, given | made)
-        except (CommandError, HubError) as error:
-            _fail(error, as_json)
+            dependencies = {name: _call(factory, values) for name, factory in factories.items()}
+            result = _call(command, values | dependencies)
+        except CommandError as error:
+            _fail_with(error, as_json)
+        except HubError as error:
+            _fail_with(_from_hub_error(error), as_json)
         except ProtocolError as error:
-            _fail(bad_input(str(error), error.code), as_json)
-        print_status(answer.words)
-        if as_json:
-            typer.echo(json.dumps({"ok": True, "data": answer.data}))
+            _fail_with(bad_input(str(error), error.code), as_json)
+        print_result(result.data, result.text, as_json)
 
-    by_name = [option.replace(kind=Parameter.KEYWORD_ONLY) for option in options.values()]
-    run.__signature__ = Signature(by_name)  # type: ignore[attr-defined]
+    keywords = [option.replace(kind=Parameter.KEYWORD_ONLY) for option in options.values()]
+    run.__signature__ = Signature(keywords)  # type: ignore[attr-defined]
     run.__doc__ = command.__doc__
     return run
 
 
-def _call(function: Callable[..., Any], given: Mapping[str, object]) -> Any:
-    return function(**{name: given[name] for name in signature(function).parameters})
-
-
 class CommandGroup(typer.Typer):
-    """A group of commands."""
+    """A Typer app whose commands can return a `CommandResult`."""
 
     def result_command(self, name: str) -> Callable[[Callable[..., CommandResult]], object]:
-        """A decorator that adds a command as ``result_command`` makes it."""
+        """Return a decorator that wraps a function with `result_command` and registers it as `name`."""
         return lambda command: self.command(name)(result_command(command))
 
 
 def exit_on_error(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
-    """Make a function that runs until it is stopped a command."""
+    """Wrap a long-running command so that a `CommandError` prints its message and sets the exit code."""
 
     @wraps(command)
     def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
         try:
             command(*arguments, **options)
         except CommandError as error:
-            _fail(error, as_json=False)
+            _fail_with(error, as_json=False)
 
     return run
 
 
-def list_result(answers: Iterable[Item], line: Callable[[Item], str], if_none: str) -> CommandResult:
-    """The hub's answers, a line each; in the envelope amounts are decimal strings, as in the API."""
-    found = list(answers)
-    items = [answer.model_dump(mode="json") for answer in found]
-    return CommandResult({"items": items}, "\n".join(map(line, found)) or if_none)
+def _call(function: Callable[..., Any], values: Mapping[str, object]) -> Any:
+    return function(**{name: values[name] for name in signature(function).parameters})
 
 
-def print_status(words: str) -> None:
-    """Tell people something."""
-    typer.echo(words, err=True)
+def _fail_with(error: CommandError, as_json: bool) -> NoReturn:
+    fail(error.exit_code, str(error), as_json, {"code": error.code})
 
 
-def _fail(error: CommandError | HubError, as_json: bool) -> NoReturn:
-    if isinstance(error, HubError):
-        error = _of_hub(error)
-    typer.echo(f"error: {error}", err=True)
-    if as_json:
-        typer.echo(json.dumps({"ok": False, "error": {"code": error.code, "message": str(error)}}))
-    raise typer.Exit(error.exit_code)
-
-
-def _of_hub(error: HubError) -> CommandError:
-    """What the hub did not do, with the exit code that says why."""
+def _from_hub_error(error: HubError) -> CommandError:
+    """Choose the exit code from the hub's HTTP status."""
     exit_code = ExitCode.FAILED
     if isinstance(error, HubRejectedError) and 400 <= error.status < 500:
-        exit_code = ExitCode.REFUSED if error.status in _REFUSED else ExitCode.BAD_INPUT
+        exit_code = ExitCode.REFUSED if error.status in _REFUSAL_STATUSES else ExitCode.BAD_INPUT
     return CommandError(str(error), code=error.code, exit_code=exit_code)

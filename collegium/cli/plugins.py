@@ -1,98 +1,128 @@
-"""Commands of other packages, found by entry points and loaded only when they are used.
+"""Lazy loading of the `collegium` command's subcommands from entry points.
 
-Group ``collegium.commands``; the name is the sub-command's, the value a Typer app. Where the hub has a group
-of that name itself (``node``), the commands of both stand side by side, the hub's own first.
+Each entry point in the group `collegium.commands` names a Typer app. Several packages can contribute to one
+command group: the apps `node` and `node.admin` are merged into `collegium node`.
 
-For root, every path on the command line is refused if another user controls it. An option that is declared
-with ``readable=False`` is exempt: its command opens it only after it has dropped root's privileges.
+When run as root, a command rejects every path argument that another user controls. A parameter declared with
+`readable=False` is exempt: its command must check the path itself, or open it only after dropping privileges.
 """
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Any
 
 import click
-import typer
-from typer.core import TyperGroup
+from typer.core import TyperArgument, TyperGroup
 from typer.main import get_command
+from typer.utils import get_params_from_function
 
-from collegium.cli.output import ExitCode
+from collegium.cli.catalog import CATALOG
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import fail
 from collegium.system.privileges import UnsafePathError, require_root_only
 
-GROUP = "collegium.commands"
+ENTRY_POINT_GROUP = "collegium.commands"
 
 
 class RootGroup(TyperGroup):
-    """The ``collegium`` command: its own sub-commands, then those of other packages."""
+    """The `collegium` command group. It imports a subcommand only when that subcommand is invoked."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names of all sub-commands."""
-        return [*dict.fromkeys((*super().list_commands(ctx), *sorted(_entries())))]
+        """Return the subcommand names: those in the catalog first, then third-party ones."""
+        installed = _find_entry_points().keys()
+        return [*(name for name in CATALOG if name in installed), *sorted(installed - CATALOG.keys())]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """A sub-command by name."""
-        own = super().get_command(ctx, cmd_name)
-        entry = _entries().get(cmd_name)
-        if own is not None or entry is None:
-            return own and _guard_paths(own)
-        return _LazyCommand(entry)
+        """Return a lazy placeholder for the subcommand `cmd_name`, or None if there is no such command."""
+        entries = _find_entry_points().get(cmd_name)
+        return _LazyCommand(cmd_name, entries) if entries else None
 
-
-class SharedGroup(TyperGroup):
-    """A group of the hub that another package may add to, by an entry of the same name."""
-
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        """Names of all sub-commands."""
-        other = self._other()
-        added = [] if other is None else other.list_commands(ctx)
-        return [*dict.fromkeys((*super().list_commands(ctx), *added))]
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """A sub-command by name."""
-        own = super().get_command(ctx, cmd_name)
-        if own is not None:
-            return own
-        other = self._other()
-        return None if other is None else other.get_command(ctx, cmd_name)
-
-    def _other(self) -> click.Group | None:
-        entry = _entries().get(self.name or "")
-        if entry is None:
-            return None
-        command = _load(entry)
-        return command if isinstance(command, click.Group) else None
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the subcommand. If it lacks a dependency, name the extra to install and exit with code 1."""
+        with _explain_missing_extra(ctx):
+            return super().invoke(ctx)
 
 
 class _LazyCommand(click.Command):
-    """Stands for a command in lists; the command itself takes over when it is called."""
+    """Placeholder that describes a command in `--help` and loads it on invocation."""
 
-    def __init__(self, entry: EntryPoint) -> None:
-        super().__init__(entry.name, help=_help(entry))
-        self._entry = entry
+    def __init__(self, name: str, entries: list[EntryPoint]) -> None:
+        info = CATALOG.get(name)
+        package = entries[0].module.partition(".")[0]
+        super().__init__(name, help=info.summary if info else f"Provided by the package {package}.")
+        self.rich_help_panel = info.role if info else "Plugins"
+        self._entries = entries
 
     def make_context(
         self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
     ) -> click.Context:
-        """The context of the command itself."""
-        return _load(self._entry).make_context(info_name, args, parent, **extra)
+        command = _load(self.name or "", self._entries)
+        return command.make_context(info_name, args, parent, **extra)
 
 
-def _help(entry: EntryPoint) -> str:
-    return f"See `collegium {entry.name} --help` (package {entry.module.partition('.')[0]})."
+def load_command(name: str) -> click.Command:
+    """Import the top-level command `name` and return it with all its subcommands.
+
+    Raises:
+        KeyError: No entry point has this name.
+        ImportError: A dependency of the command is not installed.
+    """
+    return _load(name, _find_entry_points()[name])
 
 
-def _entries() -> dict[str, EntryPoint]:
-    return {entry.name: entry for entry in entry_points(group=GROUP)}
+def _find_entry_points() -> dict[str, list[EntryPoint]]:
+    by_command: dict[str, list[EntryPoint]] = {}
+    for entry in sorted(entry_points(group=ENTRY_POINT_GROUP), key=lambda entry: entry.name):
+        by_command.setdefault(entry.name.partition(".")[0], []).append(entry)
+    return by_command
 
 
-def _load(entry: EntryPoint) -> click.Command:
+def _load(name: str, entries: list[EntryPoint]) -> click.Command:
+    command, *additions = (get_command(entry.load()) for entry in entries)
+    command.name = name
+    if isinstance(command, click.Group):
+        for addition in additions:
+            subcommands = addition.commands.values() if isinstance(addition, click.Group) else [addition]
+            for subcommand in subcommands:
+                # The first definition wins, so a plugin cannot replace a command of the main app.
+                command.commands.setdefault(subcommand.name or "", subcommand)
+    for each in _walk(command):
+        # Typer adds these to every app unless the app opts out; only a root command should have them.
+        each.params = [p for p in each.params if p.name not in ("install_completion", "show_completion")]
+        _restore_argument_help(each)
+        _guard_paths(each)
+    return command
+
+
+def _walk(command: click.Command) -> Iterator[click.Command]:
+    yield command
+    for subcommand in command.commands.values() if isinstance(command, click.Group) else ():
+        yield from _walk(subcommand)
+
+
+@contextmanager
+def _explain_missing_extra(ctx: click.Context) -> Iterator[None]:
+    """Cover the whole invocation, because commands import their heavy dependencies only when they run."""
     try:
-        app: typer.Typer = entry.load()
-    except ImportError as error:
-        typer.echo(f"error: `{entry.name}` needs a package that is not installed: {error}", err=True)
-        raise typer.Exit(ExitCode.FAILED) from error
-    return _guard_paths(get_command(app))
+        yield
+    except ModuleNotFoundError as error:
+        name = ctx.invoked_subcommand or ""
+        message = f"`collegium {name}` needs the module {error.name}, which is not installed"
+        if (info := CATALOG.get(name)) and info.extra:
+            message += f"; install it with: pip install 'collegium[{info.extra}]'"
+        fail(ExitCode.FAILED, message, as_json=False)
+
+
+def _restore_argument_help(command: click.Command) -> None:
+    """Work around Typer 0.20, which loses the help of positional arguments with Click 8.5."""
+    arguments = [p for p in command.params if isinstance(p, TyperArgument) and p.help is None]
+    if arguments and command.callback is not None:
+        declared = get_params_from_function(command.callback)
+        for argument in arguments:
+            argument.help = getattr(declared[argument.name or ""].default, "help", None)
 
 
 class _RootOnlyPath(click.Path):
@@ -102,7 +132,7 @@ class _RootOnlyPath(click.Path):
         vars(self).update(vars(declared))
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Check the path as it was typed, before click resolves it."""
+        # Check the path as it was typed, before Click resolves its symlinks.
         try:
             require_root_only(Path(value), recursive=True)
         except UnsafePathError as error:
@@ -110,11 +140,8 @@ class _RootOnlyPath(click.Path):
         return super().convert(value, param, ctx)
 
 
-def _guard_paths(command: click.Command) -> click.Command:
+def _guard_paths(command: click.Command) -> None:
     if os.geteuid() == 0:
         for parameter in command.params:
             if isinstance(parameter.type, click.Path) and parameter.type.readable:
                 parameter.type = _RootOnlyPath(parameter.type)
-        for inner in command.commands.values() if isinstance(command, click.Group) else ():
-            _guard_paths(inner)
-    return command

@@ -9,11 +9,12 @@ from click.core import ParameterSource
 from eth_utils.address import is_address
 
 from collegium.chain.key_file import read_key
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import (
     DeploymentOption,
-    ExitCode,
     NoVerdictOnError,
     RpcUrlsOption,
     TaskOption,
@@ -74,7 +75,7 @@ def verify(
         Path | None, typer.Option(help="A file with the token that the hub asks for.")
     ] = None,
     timeout_s: TimeoutOption = 3600.0,
-    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")] = False,
+    as_json: JsonOption = False,
     facts: Annotated[bool, typer.Option("--facts", help="List every fact that agrees.")] = False,
     watch: Annotated[
         bool, typer.Option("--watch", help="Stay up, and sign a verdict on each round.")

@@ -5,7 +5,6 @@ import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
-from enum import IntEnum
 from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Annotated, Literal
@@ -13,6 +12,7 @@ from typing import Annotated, Literal
 import typer
 
 from collegium.chain.key_file import ChainKeyError
+from collegium.cli.exit_codes import ExitCode
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.rendering import say_no_verdict
 from contracts.errors import ProtocolError
@@ -31,16 +31,6 @@ TimeoutOption = Annotated[float, typer.Option(min=1, max=1e6, help="How long a c
 
 _MAX_FILE_BYTES = 1 << 20
 _ALARM_AGAIN_S = 5.0
-
-
-class ExitCode(IntEnum):
-    """What the command's exit code says."""
-
-    OK = 0
-    WRONG_FACT = 1
-    NO_VERDICT = 2
-    UNCONFIRMED = 3
-    TIMED_OUT = 4
 
 
 class NoVerdictOnError:

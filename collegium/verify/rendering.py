@@ -1,6 +1,5 @@
 """How a verdict is printed, for people and as JSON."""
 
-import json
 from datetime import UTC, datetime, timedelta
 
 import typer
@@ -8,6 +7,7 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from collegium.cli.output import print_json
 from collegium.verify.verdict import Verdict
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import UNITS_PER_POINT, Fault
@@ -17,7 +17,7 @@ from contracts.sanitize import sanitize_line
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
     """Print all of it; with ``as_json`` the envelope is alone on stdout."""
     if as_json:
-        _print_envelope(_envelope(verdict))
+        print_json(_envelope(verdict))
     else:
         say(Console(), heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
         for fact in verdict.facts:
@@ -33,10 +33,6 @@ def _envelope(verdict: Verdict) -> dict[str, object]:
     elif verdict.condition:
         envelope["error"] = {"code": "unconfirmed", "message": f"ok only if {verdict.condition}"}
     return envelope
-
-
-def _print_envelope(envelope: dict[str, object]) -> None:
-    typer.echo(json.dumps(envelope))
 
 
 def _table(verdict: Verdict) -> Table:
@@ -99,7 +95,7 @@ def _say_result(verdict: Verdict, console: Console) -> None:
 def say_no_verdict(reason: str, as_json: bool, code: str) -> None:
     """Print why there is no verdict."""
     if as_json:
-        _print_envelope({"ok": False, "error": {"code": code, "message": reason}})
+        print_json({"ok": False, "error": {"code": code, "message": reason}})
     say(Console(stderr=True), f"no verdict: {reason}", "red")
 
 

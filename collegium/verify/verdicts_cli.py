@@ -9,9 +9,9 @@ from eth_utils.address import is_address, to_checksum_address
 from rich.console import Console
 
 from collegium.chain.errors import ChainError
+from collegium.cli.exit_codes import ExitCode
 from collegium.verify.command import (
     DeploymentOption,
-    ExitCode,
     NoVerdictOnError,
     RpcUrlsOption,
     TaskOption,

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from pydantic import TypeAdapter
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.task.data import ChatData, ChoicesData, Data
 from deploy.demo.layout import write_json
@@ -31,7 +32,7 @@ from tier_local.data.model_size import count_parameters
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
 from tier_local.data.task_files import read_draft
-from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError
+from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
@@ -185,7 +186,7 @@ def main() -> int:
         sys.stderr.write(f"{error}\n")
         return error.exit_code
     sys.stdout.write(f"{said}\n")
-    return ExitCode.DONE
+    return ExitCode.OK
 
 
 if __name__ == "__main__":

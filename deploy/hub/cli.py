@@ -1,6 +1,5 @@
 """``collegium hub …``: set up, check, run, save and upgrade the hub on this machine."""
 
-import json
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -12,13 +11,12 @@ from collegium.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
-    ExitCode,
     JsonOption,
     bad_input,
     exit_on_error,
+    exit_with_checks,
     print_status,
 )
-from collegium.system.checks import all_pass, format_checks
 from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
 from deploy.hub.errors import translate_errors
@@ -132,13 +130,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
             found = run_checks(*_load_hub())
     except CommandError as error:
         found = iter([failed("settings", str(error))])
-    checks = []
-    for check in found:
-        print_status(format_checks([check]))
-        checks.append(check)
-    if as_json:
-        typer.echo(json.dumps({"ok": all_pass(checks), "data": {"checks": [c.model_dump() for c in checks]}}))
-    raise typer.Exit(ExitCode.DONE if all_pass(checks) else ExitCode.FAILED)
+    exit_with_checks(found, as_json)
 
 
 @app.command()

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from collegium.chain.key_file import ChainKeyError
-from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import UnsafePathError
 from contracts.errors import ProtocolError
 from deploy.system import SystemSetupError

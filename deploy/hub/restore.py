@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from sqlalchemy import delete, select
 
 from collegium.chain.client import EndpointPool
-from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input
 from collegium.system.settings_file import read_values
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow

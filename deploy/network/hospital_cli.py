@@ -1,6 +1,5 @@
 """``collegium hospital …``: a hospital makes its site, tries it, and runs it."""
 
-import json
 import os
 import shlex
 import sys
@@ -12,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_local.cli.common import JsonOption, print_result
-from tier_local.errors import ExitCode
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption, exit_with_checks, print_result
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -149,15 +148,12 @@ def init(
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Try what a round will need: policy, records, certificates, server, disk; of a task, one step."""
-    from collegium.system.checks import all_pass, format_checks
     from deploy.network.machine import telling
     from tier_local.runners.hospital_checks import hospital_checks
 
     with telling(as_json):
         found = hospital_checks(*_load_hospital_and_task(config, task))
-    envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
-    typer.echo(json.dumps(envelope) if as_json else format_checks(found))
-    raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
+    exit_with_checks(found, as_json)
 
 
 @app.command()

@@ -15,12 +15,13 @@ from typing import Any, TypeVar
 import typer
 from pydantic import ConfigDict, TypeAdapter
 
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import fail
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
 from deploy.system import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
-from tier_local.cli.common import fail
-from tier_local.errors import ExitCode, InnerRoundError
+from tier_local.errors import InnerRoundError
 
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711

@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
+from collegium.cli.output import JsonOption, print_result
 from tier_global.cli import main
 from tier_global.cli.common import ConfigOption
 from tier_global.cli.member_commands import OwnerKeyOption
-from tier_local.cli.common import JsonOption, print_result
 
 app = typer.Typer(help=main.app.info.help, add_completion=False, no_args_is_help=True)
 

@@ -13,6 +13,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.system.files import atomic_write
 from collegium.system.privileges import find_owner, require_delegated, require_root_only
@@ -32,7 +33,7 @@ from tier_global.keys import SigningKey, create_key, read_key
 from tier_global.node.config import SETTINGS_FILE, NodeConfig
 from tier_global.node.factory import read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_local.errors import ExitCode, InvalidInputError
+from tier_local.errors import InvalidInputError
 from tier_local.network import Network
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role

@@ -34,7 +34,7 @@ def render_node_units(settings_file: Path, server_kit: Path | None, authority: P
     if server_kit is not None:
         if (user := find_owner(settings_file)) is not None:
             require_delegated(server_kit, user)
-        serve = [Path(sys.executable), "-P", "-m", "tier_local", "serve", "--kit", server_kit]
+        serve = [_COLLEGIUM, "node", "server", "--kit", server_kit]
         units["collegium-server.service"] = _unit(
             "a network's server", ["PartOf=collegium-node.service"], serve, [server_kit], NO_GPU_DIRECTIVES
         )

@@ -9,10 +9,10 @@ from collegium.cli.output import CommandGroup, CommandResult
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 
-artifacts = CommandGroup(no_args_is_help=True, help="Artifacts: adapters, reports and specs by their digest.")
+app = CommandGroup(no_args_is_help=True, help="Artifacts: adapters, reports and specs by their digest.")
 
 
-@artifacts.result_command("put")
+@app.result_command("put")
 def put(file: Annotated[Path, typer.Option(help="The file to store.")], api: Hub) -> CommandResult:
     """Store a file under its digest; an upload that broke off goes on where it stopped."""
     import hashlib
@@ -24,7 +24,7 @@ def put(file: Annotated[Path, typer.Option(help="The file to store.")], api: Hub
     return CommandResult({"digest": digest}, f"{file} is stored as {digest}")
 
 
-@artifacts.result_command("get")
+@app.result_command("get")
 def get(
     digest: Annotated[str, typer.Option(help="The artifact's digest.")],
     out: Annotated[Path, typer.Option(help="The file to write.")],

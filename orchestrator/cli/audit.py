@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO
 
 import typer
 
-from collegium.cli.output import CommandError, CommandGroup, CommandResult, ExitCode, bad_input, print_status
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, CommandGroup, CommandResult, bad_input, print_status
 from collegium.system.files import atomic_writer
 from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
 from orchestrator.cli.inputs import parse_address, read_deployment_file, translate_file_errors
@@ -17,12 +18,12 @@ if TYPE_CHECKING:
     from contracts.audit.integrity import AnchoredEpoch
     from contracts.audit.log import AuditRow
 
-audit = CommandGroup(no_args_is_help=True, help="The audit log.")
+app = CommandGroup(no_args_is_help=True, help="The audit log.")
 
 DatabaseOption = Annotated[bool, typer.Option("--from-database", help="Read the hub's database itself.")]
 
 
-@audit.result_command("export")
+@app.result_command("export")
 def export(
     out: Annotated[Path, typer.Option(help="The file to write: JSONL, one row a line.")],
     url: UrlOption = None,
@@ -39,7 +40,7 @@ def export(
     return CommandResult({"rows": count, "file": str(out)}, f"{count} rows are in {out}")
 
 
-@audit.result_command("verify")
+@app.result_command("verify")
 def verify(
     file: Annotated[Path | None, typer.Argument(help="An export; else the hub is asked.")] = None,
     url: UrlOption = None,

@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import (
     CommandError,
     CommandGroup,
     CommandResult,
-    ExitCode,
-    JsonOption,
     bad_input,
     list_result,
     print_status,
@@ -31,7 +30,7 @@ from orchestrator.cli.waiting import Wait, action_line, action_result
 if TYPE_CHECKING:
     from contracts.protocol.governance_actions import GovernanceActionFile
 
-council = CommandGroup(no_args_is_help=True, help="The council: k of n people sign each order.")
+app = CommandGroup(no_args_is_help=True, help="The council: k of n people sign each order.")
 
 FileArgument = Annotated[Path, typer.Argument(help="An order file.")]
 DigestArgument = Annotated[str, typer.Argument(help="The order's digest.")]
@@ -39,7 +38,7 @@ YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
-@council.result_command("key")
+@app.result_command("key")
 def key(out: OutOption) -> CommandResult:
     """Make a member's key, never on the hub's machine, and say its address. A file that is there is kept."""
     from contracts.protocol.signatures import derive_address, new_private_key
@@ -52,7 +51,7 @@ def key(out: OutOption) -> CommandResult:
     return CommandResult({"address": address}, f"{out} holds the key of {address}")
 
 
-@council.result_command("draft")
+@app.result_command("draft")
 def draft(
     kind: Annotated[str, typer.Argument(help="admit, dismiss, pause, void_round, waive, set_member, …")],
     fields: Annotated[list[str], typer.Argument(help="NAME=VALUE, such as task=1; terms=FILE.")],
@@ -76,23 +75,24 @@ def draft(
     return _write(out, GovernanceActionFile(action=action))
 
 
-@council.result_command("show")
+@app.result_command("show")
 def show(
     file: FileArgument,
     deployment: DeploymentOption,
     typed_data: Annotated[bool, typer.Option("--typed-data", help="Print what a wallet signs.")] = False,
-    as_json: JsonOption = False,
 ) -> CommandResult:
     """Say in plain words what an order does; no hub is needed."""
     found = _validate(_read(file), deployment)
     action = found.action
-    if typed_data and not as_json:
-        typer.echo(json.dumps(action.typed_data(), indent=2))
     facts = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
+    if typed_data:
+        # Keep stdout valid JSON, so that it can be piped to a wallet.
+        print_status(_describe(found))
+        return CommandResult(facts, json.dumps(action.typed_data(), indent=2))
     return CommandResult(facts, _describe(found))
 
 
-@council.result_command("sign")
+@app.result_command("sign")
 def sign(
     file: FileArgument,
     deployment: DeploymentOption,
@@ -110,7 +110,7 @@ def sign(
     return _write(file, _confirm_and_sign(found, key_file, yes))
 
 
-@council.result_command("approve")
+@app.result_command("approve")
 def approve(
     digest: DigestArgument,
     deployment: DeploymentOption,
@@ -124,7 +124,7 @@ def approve(
     return action_result(api, api.submit_action(signed), wait_s)
 
 
-@council.result_command("send")
+@app.result_command("send")
 def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
     """Send an order with enough signatures straight to the chain; any account with gas can."""
     found = _read(file)
@@ -136,7 +136,7 @@ def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerC
     )
 
 
-@council.result_command("members")
+@app.result_command("members")
 def members(api: Hub) -> CommandResult:
     """Ask the hub who the members are."""
     found = api.council()
@@ -145,7 +145,7 @@ def members(api: Hub) -> CommandResult:
     )
 
 
-@council.result_command("list")
+@app.result_command("list")
 def list_actions(
     api: Hub,
     status: Annotated[str | None, typer.Option(help="waiting: only those that lack signatures.")] = None,
@@ -154,13 +154,13 @@ def list_actions(
     return list_result(api.actions(status), action_line, "there is no such order")
 
 
-@council.result_command("fetch")
+@app.result_command("fetch")
 def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> CommandResult:
     """Write an order of the hub into a file, if it has the digest that you ask for."""
     return _write(out, _fetch(api, digest))
 
 
-@council.result_command("submit")
+@app.result_command("submit")
 def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Hand an order's signatures to the hub, which sends it when it has enough."""
     found = _read(file)
@@ -170,7 +170,7 @@ def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     return action_result(api, answer, wait_s)
 
 
-@council.result_command("discard")
+@app.result_command("discard")
 def discard(digest: DigestArgument, api: Hub) -> CommandResult:
     """Have the hub forget an order (needs an admin's token)."""
     api.discard_action(digest)

@@ -6,7 +6,7 @@ from urllib.parse import urljoin
 
 import typer
 
-from collegium.cli.output import CommandResult, bad_input, result_command
+from collegium.cli.output import CommandGroup, CommandResult, bad_input
 from orchestrator.cli.client import TokenFileOption, UrlOption, load_local_settings, open_hub
 from orchestrator.cli.server import ConfigOption, as_hub_user, load_hub_settings
 
@@ -14,7 +14,10 @@ if TYPE_CHECKING:
     from contracts.api.identity import TicketResponse
 
 
-@result_command
+app = CommandGroup(add_completion=False)
+
+
+@app.result_command("dashboard-link")
 def dashboard_link(
     url: UrlOption = None,
     token_file: TokenFileOption = None,

@@ -15,14 +15,14 @@ from orchestrator.cli.waiting import Wait, action_result
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
 
-enrolment = CommandGroup(no_args_is_help=True, help="Networks on their way in.")
+app = CommandGroup(no_args_is_help=True, help="Networks on their way in.")
 
 _HOUR_S = 3600
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment's number.")]
 
 
-@enrolment.result_command("invite")
+@app.result_command("invite")
 def invite(
     name: Annotated[str, typer.Option(help="The network's name.")],
     group: Annotated[
@@ -49,13 +49,13 @@ def invite(
     return CommandResult(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
 
 
-@enrolment.result_command("list")
+@app.result_command("list")
 def list_enrolments(api: Hub) -> CommandResult:
     """List the networks that handed in a statement."""
     return list_result(api.enrolments(), _format_enrolment, "no network has handed in a statement yet")
 
 
-@enrolment.result_command("approve")
+@app.result_command("approve")
 def approve(
     number: NumberArgument,
     api: Hub,
@@ -72,7 +72,7 @@ def approve(
     return action_result(api, api.action(action), wait_s)
 
 
-@enrolment.result_command("refuse")
+@app.result_command("refuse")
 def refuse(
     number: NumberArgument,
     reason: Annotated[str, typer.Option(help="Why; the statement is kept with it.")],
@@ -83,7 +83,7 @@ def refuse(
     return CommandResult({"enrolment": number, "status": refused.status}, f"enrolment {number} is refused")
 
 
-@enrolment.result_command("end")
+@app.result_command("end")
 def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
     if (action := api.end_enrolment(number).action) is None:

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.chain.key_file import read_key
-from collegium.cli.output import CommandError, ExitCode, bad_input
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 

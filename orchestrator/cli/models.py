@@ -13,12 +13,10 @@ from orchestrator.cli.task_folder import build_task_folder, read_task_folder, up
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
 
-models = CommandGroup(
-    no_args_is_help=True, help="The adapters that final rounds ended with, and base models."
-)
+app = CommandGroup(no_args_is_help=True, help="The adapters that final rounds ended with, and base models.")
 
 
-@models.result_command("list")
+@app.result_command("list")
 def list_models(api: Hub) -> CommandResult:
     """List the adapters, newest first; `collegium artifacts get` takes one by its digest."""
     return list_result(
@@ -28,7 +26,7 @@ def list_models(api: Hub) -> CommandResult:
     )
 
 
-@models.result_command("offer")
+@app.result_command("offer")
 def add_template(
     api: Hub,
     model: Annotated[str | None, typer.Argument(help="hub:NAME, package:NAME or folder:NAME.")] = None,
@@ -58,13 +56,13 @@ def add_template(
     return CommandResult(made.model_dump(mode="json"), _format_template(made))
 
 
-@models.result_command("offers")
+@app.result_command("offers")
 def list_templates(api: Hub) -> CommandResult:
     """List the base models that admins can choose."""
     return list_result(api.task_templates(), _format_template, "no base model is offered yet")
 
 
-@models.result_command("withdraw")
+@app.result_command("withdraw")
 def remove_template(
     api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]
 ) -> CommandResult:

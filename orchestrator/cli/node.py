@@ -5,15 +5,14 @@ from typing import Annotated
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, list_result
-from collegium.cli.plugins import SharedGroup
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.waiting import Wait, action_result
 
-node = CommandGroup(cls=SharedGroup, no_args_is_help=True, help="Networks' nodes.")
+app = CommandGroup(no_args_is_help=True, help="Networks' nodes.")
 
 
-@node.result_command("admit")
+@app.result_command("admit")
 def admit(
     name: Annotated[str, typer.Option(help="A display name.")],
     address: Annotated[str, typer.Option(help="The account that the node is known by for ever.")],
@@ -31,7 +30,7 @@ def admit(
     return action_result(api, action, wait_s)
 
 
-@node.result_command("list")
+@app.result_command("list")
 def list_nodes(api: Hub) -> CommandResult:
     """List the nodes with their groups."""
     return list_result(

@@ -9,20 +9,21 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import CommandError, CommandGroup, CommandResult, ExitCode, bad_input
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, CommandGroup, CommandResult, bad_input
 from orchestrator.cli.server import HubSettings, as_hub_user, audit_local_operation, resolve_setting
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-projection = CommandGroup(no_args_is_help=True, help="What the database knows of the chain.")
+app = CommandGroup(no_args_is_help=True, help="What the database knows of the chain.")
 
 _LEASE_HOLDER = "collegium projection rebuild"
 _MAX_SWAP_S = 120
 
 
-@projection.result_command("check")
+@app.result_command("check")
 def check(settings: HubSettings) -> CommandResult:
     """Read the chain from the deployment's block on, and name the first row that says otherwise.
 
@@ -43,7 +44,7 @@ def check(settings: HubSettings) -> CommandResult:
     )
 
 
-@projection.result_command("rebuild")
+@app.result_command("rebuild")
 def rebuild(
     settings: HubSettings,
     scratch: Annotated[

@@ -4,14 +4,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import (
-    CommandError,
-    CommandGroup,
-    CommandResult,
-    ExitCode,
-    list_result,
-    print_status,
-)
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, CommandGroup, CommandResult, list_result, print_status
 from contracts.protocol.phase import Phase
 from orchestrator.cli.client import Hub
 from orchestrator.cli.waiting import timeout_error
@@ -21,13 +15,13 @@ if TYPE_CHECKING:
     from contracts.api.ledger import FaultResponse, PointsResponse
     from contracts.api.rounds import RoundResponse
 
-rounds = CommandGroup(no_args_is_help=True, help="Rounds of a task.")
+app = CommandGroup(no_args_is_help=True, help="Rounds of a task.")
 
 TaskFilter = Annotated[int | None, typer.Option(min=1, help="Only of this task.")]
 _ENDED_STATUSES = ("finished", "cancelled")
 
 
-@rounds.result_command("points")
+@app.result_command("points")
 def points(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List what each node earned or lost in each round."""
     return list_result(api.points(task=task), _format_points, "nobody has points yet")
@@ -40,7 +34,7 @@ def _format_points(each: "PointsResponse") -> str:
     return f"task {each.task}  round {each.round}  {each.node}  {earned}"
 
 
-@rounds.result_command("faults")
+@app.result_command("faults")
 def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List the faults, and their fines where there is money."""
     return list_result(api.faults(task=task), _format_fault, "nobody has a fault")
@@ -52,7 +46,7 @@ def _format_fault(each: "FaultResponse") -> str:
     return f"task {each.task}  round {each.round}  {each.node}  {each.fault}{fined}"
 
 
-@rounds.result_command("watch")
+@app.result_command("watch")
 def watch(
     task: Annotated[int, typer.Option(help="The task's number.")],
     api: Hub,

@@ -49,6 +49,10 @@ _CONFIG_HELP = "The hub's settings; else COLLEGIUM_CONFIG, else /etc/collegium/h
 ConfigOption = Annotated[Path | None, typer.Option("--config", callback=_use_config, help=_CONFIG_HELP)]
 
 
+app = typer.Typer(add_completion=False)
+
+
+@app.command()
 @exit_on_error
 def serve(_config: ConfigOption = None) -> None:
     """Serve the REST API and the dashboard (settings: host, port)."""

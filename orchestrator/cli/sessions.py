@@ -10,16 +10,16 @@ from orchestrator.cli.client import Hub
 if TYPE_CHECKING:
     from contracts.api.identity import SessionResponse
 
-sessions = CommandGroup(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
+app = CommandGroup(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
 
 
-@sessions.result_command("list")
+@app.result_command("list")
 def list_sessions(api: Hub) -> CommandResult:
     """List the browsers that are signed in (needs an admin's or an auditor's token)."""
     return list_result(api.sessions(), _format_session, "nobody is signed in")
 
 
-@sessions.result_command("end")
+@app.result_command("end")
 def end(
     number: Annotated[int, typer.Option("--session", min=1, help="The session's number, as listed.")],
     api: Hub,

@@ -6,19 +6,16 @@ from typing import Annotated
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, list_result, result_command
-from collegium.cli.plugins import SharedGroup
 from collegium.system.files import atomic_writer
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
 from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 from orchestrator.cli.waiting import Wait, action_result
 
-task = CommandGroup(
-    cls=SharedGroup, no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds."
-)
+app = CommandGroup(no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds.")
 
 
-@task.result_command("create")
+@app.result_command("create")
 def create(
     api: Hub,
     folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
@@ -45,7 +42,7 @@ def create(
     return action_result(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
 
 
-@task.result_command("list")
+@app.result_command("list")
 def list_tasks(api: Hub) -> CommandResult:
     """List the tasks, and how far they are."""
     return list_result(
@@ -58,7 +55,7 @@ def list_tasks(api: Hub) -> CommandResult:
     )
 
 
-@task.result_command("evidence")
+@app.result_command("evidence")
 def evidence(
     api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]
 ) -> CommandResult:
@@ -70,9 +67,9 @@ def evidence(
     )
 
 
-@task.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")
-@task.command("unpause", help="Draft the order to let a paused task open rounds again.")
-@task.command("pause", help="Draft the order to abort the open round, without faults, and open no other.")
+@app.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")
+@app.command("unpause", help="Draft the order to let a paused task open rounds again.")
+@app.command("pause", help="Draft the order to abort the open round, without faults, and open no other.")
 @result_command
 def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Draft the order that the command is named after."""

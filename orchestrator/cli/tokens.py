@@ -16,14 +16,14 @@ if TYPE_CHECKING:
     from contracts.api.events import WebhookSecretResponse
     from contracts.api.identity import TokenResponse, TokenSecretResponse
 
-tokens = CommandGroup(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
+app = CommandGroup(no_args_is_help=True, help="API tokens: make, list, replace and revoke them.")
 
 _DAY_S = 86_400
 OutOption = Annotated[Path, typer.Option("--out", help="The file that the secret is written to.")]
 NumberOption = Annotated[int, typer.Option("--token", min=1, help="The token's number, as listed.")]
 
 
-@tokens.result_command("create")
+@app.result_command("create")
 def create(
     name: Annotated[str, typer.Option(help="What it is for.")],
     role: Annotated[str, typer.Option(help="admin, operator, auditor or coordinator.")],
@@ -43,13 +43,13 @@ def create(
     return CommandResult(made, f"token {made['token']} ({name}, {role}) is in {out}")
 
 
-@tokens.result_command("list")
+@app.result_command("list")
 def list_tokens(api: Hub) -> CommandResult:
     """List the tokens that were not revoked."""
     return list_result(api.tokens(), _format_token, "there are no tokens")
 
 
-@tokens.result_command("rotate")
+@app.result_command("rotate")
 def rotate(
     out: OutOption,
     api: Hub,
@@ -63,7 +63,7 @@ def rotate(
     return CommandResult(made, f"the new secret of token {chosen} is in {out}")
 
 
-@tokens.result_command("revoke")
+@app.result_command("revoke")
 def revoke(number: NumberOption, api: Hub) -> CommandResult:
     """Revoke a token and every credential derived from it."""
     api.revoke_token(number)

@@ -8,10 +8,10 @@ from collegium.cli.output import CommandGroup, CommandResult, print_status
 from orchestrator.cli import inputs
 from orchestrator.cli.inputs import PayerContext, TaskOption
 
-treasury = CommandGroup(no_args_is_help=True, help="Money, where a consortium has any. No hub is needed.")
+app = CommandGroup(no_args_is_help=True, help="Money, where a consortium has any. No hub is needed.")
 
 
-@treasury.result_command("fund")
+@app.result_command("fund")
 def fund(
     task: TaskOption,
     amount: Annotated[int, typer.Option(min=1, help="Base units of the token.")],
@@ -25,7 +25,7 @@ def fund(
     )
 
 
-@treasury.result_command("deposit")
+@app.result_command("deposit")
 def deposit(
     task: TaskOption,
     node: Annotated[list[str], typer.Option(help="A node that approves the task; may be repeated.")],
@@ -39,7 +39,7 @@ def deposit(
     return CommandResult({"task": task, "deposited": paid}, words)
 
 
-@treasury.result_command("settle")
+@app.result_command("settle")
 def settle(
     task: TaskOption,
     payer_context: PayerContext,

@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import CommandError, CommandResult, ExitCode, print_status
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, CommandResult, print_status
 
 if TYPE_CHECKING:
     from collegium.client.api import Client

@@ -13,12 +13,12 @@ from orchestrator.cli.tokens import write_secret
 if TYPE_CHECKING:
     from contracts.api.events import DeliveryResponse
 
-webhooks = CommandGroup(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
+app = CommandGroup(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
 
 NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook's number.")]
 
 
-@webhooks.result_command("create")
+@app.result_command("create")
 def create(
     receiver: Annotated[str, typer.Option(help="Where to post to: https://…, at a public address.")],
     secret_file: Annotated[Path, typer.Option(help="A new file for the secret, which is shown only once.")],
@@ -34,7 +34,7 @@ def create(
     return CommandResult(made, f"webhook {made['id']} is made; its secret is in {secret_file}")
 
 
-@webhooks.result_command("list")
+@app.result_command("list")
 def list_webhooks(api: Hub) -> CommandResult:
     """List the webhooks (needs an admin's token)."""
     return list_result(
@@ -44,14 +44,14 @@ def list_webhooks(api: Hub) -> CommandResult:
     )
 
 
-@webhooks.result_command("delete")
+@app.result_command("delete")
 def delete(number: NumberOption, api: Hub) -> CommandResult:
     """Tell a receiver nothing more (needs an admin's token)."""
     api.delete_webhook(number)
     return CommandResult({"webhook": number}, f"webhook {number} is gone")
 
 
-@webhooks.result_command("deliveries")
+@app.result_command("deliveries")
 def deliveries(
     number: NumberOption, api: Hub, most: Annotated[int, typer.Option(min=1, help="How many to list.")] = 50
 ) -> CommandResult:
@@ -59,7 +59,7 @@ def deliveries(
     return list_result(islice(api.deliveries(number), most), _format_delivery, "nothing was delivered yet")
 
 
-@webhooks.result_command("replay")
+@app.result_command("replay")
 def replay(
     number: NumberOption,
     delivery: Annotated[int, typer.Option(min=1, help="The delivery's number.")],

@@ -6,23 +6,15 @@ id. Secrets are not logged by anybody; what looks like one is blotted out here a
 """
 
 import logging
-import re
 import sys
 from typing import TextIO
 
 import structlog
 from structlog.typing import EventDict, Processor, ProcessorReturnValue, WrappedLogger
 
+from collegium.system.redaction import redact_secrets
 from contracts.sanitize import truncate_middle
 
-BLOT = "[redacted]"
-_SECRETS = re.compile(
-    # Our tokens and the secrets of webhooks; credentials in headers and in addresses.
-    r"collegium_[A-Za-z0-9_\-]{20,}"
-    r"|whsec_[A-Za-z0-9+/=_\-]{16,}"
-    r"|(?i:(?<=bearer ))[A-Za-z0-9._~+/=\-]{8,}"
-    r"|(?<=://)[^/\s:@\"]*:[^/\s@\"]+(?=@)"
-)
 _CHATTY = ("httpx", "httpcore", "urllib3", "alembic")
 """Libraries that write a line for each request that they make."""
 
@@ -82,9 +74,4 @@ def _without_long_words(_: WrappedLogger, __: str, line: EventDict) -> EventDict
 
 def _without_secrets(_: WrappedLogger, __: str, line: EventDict) -> ProcessorReturnValue:
     """Of the rendered line: it is the last to see it."""
-    return without_secrets(str(line))
-
-
-def without_secrets(text: str) -> str:
-    """With everything blotted out that looks like a secret."""
-    return _SECRETS.sub(BLOT, text)
+    return redact_secrets(str(line))

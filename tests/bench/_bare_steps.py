@@ -10,7 +10,6 @@ import sys
 import time
 from pathlib import Path
 
-from collegium.system.gc_tuning import spare_imports
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from tier_local.training import model_cache as cache
@@ -44,5 +43,4 @@ def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data
 
 
 if __name__ == "__main__":
-    spare_imports()
     main(*sys.argv[1:])

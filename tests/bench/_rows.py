@@ -10,7 +10,7 @@ class Row:
     name: str
     value: float
     unit: str
-    target: float
+    target: float | None
     met: bool
     how: str
 
@@ -24,7 +24,14 @@ class Row:
         """A figure that has to be at least ``target``."""
         return cls(name, round(value, 4), unit, target, value >= target, how)
 
+    @classmethod
+    def without_target(cls, name: str, value: float, unit: str, how: str) -> "Row":
+        """Return a row that is only reported and cannot miss."""
+        return cls(name, round(value, 4), unit, None, True, how)
+
     def __str__(self) -> str:
+        if self.target is None:
+            return f"{self.name:30} {self.value:10.3f} {self.unit:5} {'no target':21} {self.how}"
         verdict = "met" if self.met else "MISSED"
         figure = f"{self.value:10.3f} {self.unit:5} target {self.target:<7.4g}"
         return f"{self.name:30} {figure} {verdict:6} {self.how}"

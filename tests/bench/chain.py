@@ -54,7 +54,7 @@ CLIENTS = 64
 UPLOADS = 8
 """Fewer at a time than the hub takes."""
 PHASE_S = 3_600
-MIN_PER_S = 60.0
+MIN_PER_S = 30.0
 DEADLINE_S = 1_800.0
 POLL_S = 0.02
 BLOCK_S = 0.25

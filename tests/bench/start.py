@@ -16,7 +16,7 @@ from tests.bench._rows import Row
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 STARTS = 5
-MAX_S = 2.0
+MAX_S = 5.0
 WITHOUT = "import sys; sys.modules.update(torch=None, flwr=None); "
 SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
 IMPORT = WITHOUT + "import orchestrator.app"

@@ -1,13 +1,15 @@
 """How the node's commands answer: a sentence, or one JSON envelope with ``--json``; exit codes."""
 
-import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
-from enum import IntEnum, StrEnum
+from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import Annotated
 
 import typer
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import fail
 
 ConfigOption = Annotated[
     Path | None,
@@ -18,7 +20,6 @@ ConfigOption = Annotated[
         help="The node's node.toml, if not at its usual place.",
     ),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON envelope on stdout.")]
 
 
 class NodePart(StrEnum):
@@ -27,31 +28,6 @@ class NodePart(StrEnum):
     SIGNER = "signer"
     SUPERNODE = "supernode"
     SERVER = "server"
-
-
-class ExitCode(IntEnum):
-    """What a command's exit code says."""
-
-    DONE = 0
-    FAILED = 1
-    BAD_INPUT = 2
-    REFUSED = 3
-
-
-def print_result(data: Mapping[str, object], sentence: str, as_json: bool) -> None:
-    """Say what was done."""
-    if as_json:
-        typer.echo(json.dumps({"ok": True, "data": data}))
-    else:
-        typer.echo(sentence)
-
-
-def fail(code: ExitCode, sentence: str, as_json: bool) -> NoReturn:
-    """Say why nothing was done, and exit."""
-    if as_json:
-        typer.echo(json.dumps({"ok": False, "error": {"code": code.name.lower(), "message": sentence}}))
-    typer.echo(sentence, err=True)
-    raise typer.Exit(code)
 
 
 @contextmanager

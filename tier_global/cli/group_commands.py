@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_global.cli.common import ConfigOption, JsonOption, handle_errors, print_result
+from collegium.cli.output import JsonOption, print_result
+from tier_global.cli.common import ConfigOption, handle_errors
 from tier_global.cli.member_commands import OwnerKeyOption
 
 if TYPE_CHECKING:

@@ -1,20 +1,13 @@
 """``collegium node …``: a network runs its node, looks at it, and speaks for it. ``deploy`` adds ``init``."""
 
-import json
 from typing import Annotated
 
 import typer
 
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption, exit_with_checks, fail, print_result
 from tier_global.cli import group_commands, member_commands
-from tier_global.cli.common import (
-    ConfigOption,
-    ExitCode,
-    JsonOption,
-    NodePart,
-    fail,
-    handle_errors,
-    print_result,
-)
+from tier_global.cli.common import ConfigOption, NodePart, handle_errors
 
 app = typer.Typer(
     help="A network's node: make it, approve tasks, run it.",
@@ -35,15 +28,12 @@ def doctor(
 ) -> None:
     """Try what a round will need: keys, chain, hub, clock, certificates, disk, server and hospitals."""
     with handle_errors(as_json):
-        from collegium.system.checks import all_pass, format_checks
         from tier_global.cli.doctor import fetch_spec, run_node_checks
         from tier_global.cli.settings import open_settings
 
         settings = open_settings(config)
         found = run_node_checks(settings, None if task is None else fetch_spec(settings, task))
-    envelope = {"ok": all_pass(found), "data": {"checks": [check.model_dump() for check in found]}}
-    typer.echo(json.dumps(envelope) if as_json else format_checks(found))
-    raise typer.Exit(ExitCode.DONE if all_pass(found) else ExitCode.FAILED)
+    exit_with_checks(found, as_json)
 
 
 @app.command()

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_global.cli.common import ConfigOption, ExitCode, JsonOption, fail, handle_errors, print_result
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption, fail, print_result
+from tier_global.cli.common import ConfigOption, handle_errors
 
 if TYPE_CHECKING:
     from tier_global.cli.membership import Member
@@ -202,7 +204,7 @@ def withdraw(
     """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
     with handle_errors(as_json):
         from collegium.client.api import Client
-        from tier_global.cli.withdrawal import format_withdrawal, resolve_round
+        from tier_global.cli.withdrawal import resolve_round
         from tier_global.node.factory import build_hub_transport
 
         with (

@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.common import JsonOption, handle_errors, print_result
+from collegium.cli.output import JsonOption, print_result
+from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
-from tier_local.imports import do_without_torch
 
 data_app = typer.Typer(help="A hospital's records: see what a trainer makes of them.", no_args_is_help=True)
 
@@ -53,8 +53,7 @@ def check(
         layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
         if show is not None and len(layouts) > 1:
             raise InvalidInputError("--show takes a record of one file")
-        # Late: transformers is needed for the tokenizer only, and bad files are refused before.
-        do_without_torch()
+        # Imported late, so that invalid files are rejected before the slow import of transformers.
         from tier_local.data.check import DataChecker, write_split
         from tier_local.data.check_report import build_check_report, format_check_report
         from tier_local.data.model_size import require_fits_context

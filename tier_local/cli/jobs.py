@@ -1,6 +1,10 @@
-"""The command line ``python -m tier_local``: arguments, signals, exit codes."""
+"""Commands that run a job across a network's hospitals, or operate the network's NVFlare server.
 
-import argparse
+Users reach them as `collegium local train`, `collegium local network ...` and `collegium node server`. A node
+runs the same functions as the subprocess `python -m tier_local COMMAND` (`app`), and reads the results from
+the `--out` folder.
+"""
+
 import json
 import logging
 import os
@@ -10,11 +14,17 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial, wraps
 from pathlib import Path
 from types import FrameType
+from typing import TYPE_CHECKING, Annotated, ParamSpec
 
+import typer
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import fail, progress_bars
 from collegium.system.files import atomic_write
 from collegium.system.privileges import (
     InstallationUnreadableError,
@@ -22,78 +32,311 @@ from collegium.system.privileges import (
     become_owner_of,
     require_root_only,
 )
-from contracts.api.status import STATUS_FILE
-from contracts.protocol.terms import MAX_ROUNDS
 from tier_local.errors import (
-    ExitCode,
     InnerRoundError,
     InvalidInputError,
     JobFailedError,
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.files import make_output_folder
-from tier_local.job.exchange import PARENT
-from tier_local.network import Network
-from tier_local.provisioning.kit import Kit
-from tier_local.report import PROGRESS_FILE, FailureReport, Progress
-from tier_local.runners import commands
-from tier_local.runners.participant import serve
+
+if TYPE_CHECKING:
+    from tier_local.runners.commands import JobOptions
 
 DEFAULT_JOB_SECONDS = 3600.0
-"""How long an inner job may take when no deadline is given."""
+"""Time limit of a job for which no deadline is given."""
 
 _ADAPTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._\-]{0,63}")
 _PURPOSE = re.compile(r"[A-Za-z0-9._:\-]{1,96}")
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
+
+Parameters = ParamSpec("Parameters")
+
+# `_job_command` checks these paths itself, so that root is also protected under `python -m tier_local`.
+_path_option = partial(typer.Option, readable=False)
+
+SpecOption = Annotated[Path, _path_option(help="The task spec (task.json).")]
+NetworkOption = Annotated[Path, _path_option(help="The network file that lists the hospitals.")]
+ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
+OutOption = Annotated[Path, _path_option(help="Output folder.")]
+CacheOption = Annotated[Path, _path_option(help="Folder of cached base models.")]
+RoundOption = Annotated[
+    int, typer.Option("--round", help="Position in the learning rate schedule: rounds played + 1.")
+]
+DeadlineOption = Annotated[
+    float | None, typer.Option(help="Unix time by which the job must finish. Default: in one hour.")
+]
+PolicyDigestOption = Annotated[
+    str | None,
+    typer.Option(metavar="DIGEST", help="Digest of the network policy in the task's on-chain approval."),
+]
+PurposeOption = Annotated[
+    str | None, typer.Option(help="Idempotency key: a deployed federation runs only one job for each key.")
+]
+ExitWithParentOption = Annotated[
+    int | None, typer.Option(metavar="PID", hidden=True, help="Exit when this parent process exits.")
+]
 
 
 class _Stopped(BaseException):
-    """SIGTERM or SIGHUP came; not an Exception, so that nothing on the way mistakes it for a failure."""
+    """A stop signal arrived. Not an `Exception`, so that no handler mistakes it for a job failure."""
 
     def __init__(self, signal_number: int) -> None:
         super().__init__()
         self.signal_number = signal_number
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command; the exit code (``errors.ExitCode``)."""
-    options = _parser().parse_args(arguments)
-    try:
-        _require_safe_arguments(options)
-    except UnsafePathError as error:
-        # No failure report: the folder for it may be the unsafe one.
-        sys.stderr.write(f"tier_local: {error}\n")
-        return ExitCode.BAD_INPUT
-    for signal_number in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
-        signal.signal(signal_number, _stop)
-    try:
-        options.run(options)
-    except InnerRoundError as error:
-        _write_failure(options.out, error)
-        sys.stderr.write(f"tier_local: {error}\n")
-        return error.exit_code
-    except OSError as error:
-        # For the node's status: its disk is full, say.
-        failure = JobFailedError(f"the node's machine: {error.strerror or type(error).__name__}")
-        _write_failure(options.out, failure)
-        logging.getLogger("collegium.inner").exception("%s", failure)
-        return failure.exit_code
-    except _Stopped as stopped:
-        # All is cleaned up; now end as the signal would have ended us, so that the caller sees it.
-        signal.signal(stopped.signal_number, signal.SIG_DFL)
-        os.kill(os.getpid(), stopped.signal_number)
-    return ExitCode.DONE
+def _job_command(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
+    """Add root's path check, clean-up on stop signals, and `failure.json` on errors to a command."""
+
+    @wraps(command)
+    def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
+        paths = {name: value for name, value in options.items() if isinstance(value, Path)}
+        try:
+            for name, path in paths.items():
+                # `serve` switches to the owner of the kit instead.
+                if name != "kit":
+                    require_root_only(path, recursive=True)
+        except UnsafePathError as error:
+            # Write no failure report: its folder may be the unsafe path.
+            fail(ExitCode.BAD_INPUT, str(error), as_json=False)
+        for signal_number in _STOP_SIGNALS:
+            signal.signal(signal_number, _stop)
+        try:
+            command(*arguments, **options)
+        except InnerRoundError as error:
+            _write_failure(paths.get("out"), error)
+            fail(error.exit_code, str(error), as_json=False)
+        except OSError as error:
+            # For example a full disk, which `collegium node status` should show.
+            failure = JobFailedError(f"the node's machine: {error.strerror or type(error).__name__}")
+            _write_failure(paths.get("out"), failure)
+            logging.getLogger("collegium.inner").exception("%s", failure)
+            raise typer.Exit(failure.exit_code) from error
+        except _Stopped as stopped:
+            # Clean-up is done. Die from the signal, so that the caller sees it in the exit status.
+            signal.signal(stopped.signal_number, signal.SIG_DFL)
+            os.kill(os.getpid(), stopped.signal_number)
+
+    return run
 
 
-def _require_safe_arguments(options: argparse.Namespace) -> None:
-    """Keep root from paths that another user controls; ``serve`` becomes the owner of its kit instead."""
-    for name, value in vars(options).items():
-        if isinstance(value, Path) and name != "kit":
-            require_root_only(value, recursive=True)
+@_job_command
+def init_adapter(
+    draft: Annotated[Path, _path_option(help="The task draft, in TOML or JSON.")],
+    model_cache: CacheOption,
+    out: OutOption,
+) -> None:
+    """Write task.json and the initial adapter for a task draft."""
+    from tier_local.runners import commands
+
+    commands.init_adapter(draft, model_cache, out)
+
+
+@_job_command
+def template(
+    model: Annotated[str, typer.Option(help="The base model: hub:NAME, package:NAME or folder:NAME.")],
+    model_cache: CacheOption,
+    rank: Annotated[int, typer.Option(help="LoRA rank.")],
+    out: OutOption,
+    max_tokens: Annotated[int | None, typer.Option(help="Maximum tokens per example.")] = None,
+) -> None:
+    """Write task.json and the initial adapter of a task template for a base model."""
+    from tier_local.data.task_templates import build_template_draft
+    from tier_local.files import make_output_folder
+    from tier_local.runners import commands
+
+    make_output_folder(out)
+    draft = out / "draft.json"
+    atomic_write(draft, build_template_draft(model, model_cache, rank, max_tokens))
+    commands.init_adapter(draft, model_cache, out)
+
+
+@_job_command
+def train(
+    spec: SpecOption,
+    network: NetworkOption,
+    parent: ParentOption,
+    out: OutOption,
+    round_number: RoundOption = 1,
+    deadline_unix_s: DeadlineOption = None,
+    policy_digest: PolicyDigestOption = None,
+    purpose: PurposeOption = None,
+    exit_with_parent: ExitWithParentOption = None,
+) -> None:
+    """Train one round across a network's hospitals; write adapter.safetensors and report.json."""
+    from tier_local.runners import commands
+
+    options = _build_job_options(
+        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose, exit_with_parent
+    )
+    with _show_progress(out):
+        report = commands.train(options)
+    first, last = (
+        "?" if loss is None else f"{loss:.3f}" for loss in (report.first_loss_nats, report.last_loss_nats)
+    )
+    typer.echo(f"{out}: trained in {report.seconds:.0f} s, loss {first} to {last} nats")
+
+
+@_job_command
+def evaluate(
+    spec: SpecOption,
+    network: NetworkOption,
+    parent: ParentOption,
+    candidate: Annotated[
+        list[str], typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
+    ],
+    out: OutOption,
+    round_number: RoundOption = 1,
+    deadline_unix_s: DeadlineOption = None,
+    policy_digest: PolicyDigestOption = None,
+    purpose: PurposeOption = None,
+    exit_with_parent: ExitWithParentOption = None,
+) -> None:
+    """Evaluate adapters on the hospitals' held-out records, as a voter does; write report.json."""
+    from tier_local.job.exchange import PARENT
+    from tier_local.runners import commands
+
+    candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
+    options = _build_job_options(
+        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose, exit_with_parent
+    )
+    with _show_progress(out):
+        commands.evaluate(options, candidates)
+
+
+@_job_command
+def network_policy(network: NetworkOption, out: OutOption) -> None:
+    """Write network-policy.json, which lists the digest of each hospital's policy."""
+    from tier_local.runners import commands
+
+    commands.write_network_policy(network, out)
+
+
+@_job_command
+def check(
+    network: NetworkOption,
+    out: OutOption,
+    spec: Annotated[
+        Path | None, _path_option(help="Also check that the hospitals can run this task.")
+    ] = None,
+    must_run: Annotated[
+        bool, typer.Option("--must-run", help="Treat an unreachable server as a failed check.")
+    ] = False,
+    exit_with_parent: ExitWithParentOption = None,
+) -> None:
+    """Check the server and the hospitals, as `collegium node doctor` does; write checks.json."""
+    from tier_local.files import make_output_folder
+    from tier_local.network import Network
+    from tier_local.runners import commands
+    from tier_local.runners.network_checks import network_checks
+
+    settings = Network.read(network)
+    task_spec = None if spec is None else commands.read_spec(spec)
+    out = out.resolve()
+    make_output_folder(out)
+    checks = network_checks(settings, task_spec, out, exit_with_parent, must_run=must_run)
+    atomic_write(out / "checks.json", json.dumps([each.model_dump() for each in checks]).encode())
+
+
+@_job_command
+def status(network: NetworkOption, out: OutOption, exit_with_parent: ExitWithParentOption = None) -> None:
+    """Write a status file with the connected hospitals and the certificates' expiry times."""
+    from contracts.api.status import STATUS_FILE
+    from tier_local.files import make_output_folder
+    from tier_local.network import Network
+    from tier_local.runners.network_status import get_network_status
+
+    network_status = get_network_status(Network.read(network))
+    make_output_folder(out)
+    atomic_write(out / STATUS_FILE, network_status.model_dump_json().encode())
+
+
+@_job_command
+def serve(
+    kit: Annotated[Path, _path_option(help="The server's NVFlare startup kit.")],
+    exit_with_parent: ExitWithParentOption = None,
+) -> None:
+    """Run only the network's NVFlare server. `collegium node start` includes it."""
+    from tier_local.provisioning.kit import Kit
+    from tier_local.runners import participant
+
+    try:
+        become_owner_of(kit)
+    except (InstallationUnreadableError, UnsafePathError) as error:
+        raise InvalidInputError(str(error)) from error
+    participant.serve(Kit.load(kit), exit_with_parent)
+
+
+def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]) -> dict[str, Path]:
+    """Parse the `NAME=FILE` values of a repeatable option into a mapping.
+
+    Args:
+        pairs: The option's values.
+        option: The option's name, for error messages.
+        reserved: Names that may not be used.
+
+    Raises:
+        InvalidInputError: A value is malformed, a name is reserved or repeated, or this process is root and
+            another user controls a file.
+    """
+    files: dict[str, Path] = {}
+    for pair in pairs:
+        name, separator, file = pair.partition("=")
+        if not separator or not file or _ADAPTER_NAME.fullmatch(name) is None:
+            raise InvalidInputError(
+                f"{option} {pair!r}: expected NAME=FILE, with only letters, digits, '.', '_' and '-' in NAME"
+            )
+        if name in files or name in reserved:
+            raise InvalidInputError(f"{option} {pair!r}: the name {name!r} is already in use")
+        try:
+            require_root_only(Path(file))
+        except UnsafePathError as error:
+            raise InvalidInputError(f"{option}: {error}") from error
+        files[name] = Path(file)
+    return files
+
+
+def _build_job_options(
+    spec: Path,
+    network: Path,
+    parent: Path,
+    out: Path,
+    round_number: int,
+    deadline_unix_s: float | None,
+    policy_digest: str | None,
+    purpose: str | None,
+    exit_with_parent: int | None,
+) -> "JobOptions":
+    from contracts.protocol.terms import MAX_ROUNDS
+    from tier_local.runners.commands import JobOptions
+
+    purpose = secrets.token_hex(16) if purpose is None else purpose
+    if _PURPOSE.fullmatch(purpose) is None:
+        raise InvalidInputError(
+            f"--purpose {purpose!r}: use at most 96 letters, digits, '.', '_', ':' and '-'"
+        )
+    if not 1 <= round_number <= MAX_ROUNDS:
+        raise InvalidInputError(f"--round {round_number}: must be between 1 and {MAX_ROUNDS}")
+    now_unix_s = time.time()
+    return JobOptions(
+        spec_file=spec,
+        network_file=network,
+        parent_file=parent,
+        round_number=round_number,
+        out_folder=out.resolve(),
+        asked_unix_s=now_unix_s,
+        deadline_unix_s=now_unix_s + DEFAULT_JOB_SECONDS if deadline_unix_s is None else deadline_unix_s,
+        exit_with_parent=exit_with_parent,
+        policy_digest=policy_digest,
+        purpose=purpose,
+    )
 
 
 def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
-    """For the caller; whether or not it can be written, the exit code says what kind of failure it was."""
+    """Write `failure.json` if possible; the exit code gives the kind of failure in any case."""
+    from tier_local.report import FailureReport
+
     if out_folder is None:
         return
     rule = error.rule.value if isinstance(error, PolicyRefusalError | SiteRefusalError) else None
@@ -104,209 +347,49 @@ def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
 
 
 def _stop(signal_number: int, _frame: FrameType | None) -> None:
-    # Once: a second signal must not break the cleaning up.
-    for ignored in (signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
+    # A second signal must not interrupt the clean-up.
+    for ignored in _STOP_SIGNALS:
         signal.signal(ignored, signal.SIG_IGN)
     raise _Stopped(signal_number)
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="python -m tier_local", description="One inner round of a hospital network.", allow_abbrev=False
-    )
-    commands_ = parser.add_subparsers(required=True, metavar="COMMAND")
-
-    initial_adapter = commands_.add_parser(
-        "init-adapter", help="complete a draft: task.json and the first adapter"
-    )
-    initial_adapter.add_argument("--draft", type=Path, required=True)
-    initial_adapter.add_argument("--model-cache", type=Path, required=True)
-    initial_adapter.set_defaults(run=_init_adapter)
-
-    template = commands_.add_parser("template", help="the same for a base model alone, to offer it")
-    template.add_argument("--model", required=True)
-    template.add_argument("--model-cache", type=Path, required=True)
-    template.add_argument("--rank", type=int, required=True)
-    template.add_argument("--max-tokens", type=int)
-    template.set_defaults(run=_template)
-
-    train = commands_.add_parser("train", help="train the next adapter at the network's hospitals")
-    _add_job_arguments(train)
-    train.set_defaults(run=_train)
-
-    evaluate = commands_.add_parser("evaluate", help="measure adapters on the hospitals' held-out records")
-    _add_job_arguments(evaluate)
-    evaluate.add_argument("--candidate", action="append", required=True, metavar="NAME=FILE")
-    evaluate.set_defaults(run=_evaluate)
-
-    policy = commands_.add_parser("network-policy", help="write what the network approves for its hospitals")
-    policy.add_argument("--network", type=Path, required=True)
-    policy.set_defaults(run=_network_policy)
-
-    check = commands_.add_parser("check", help="write what `collegium node doctor` says of the hospitals")
-    check.add_argument("--network", type=Path, required=True)
-    check.add_argument("--spec", type=Path, help="a task to ask the hospitals about")
-    check.add_argument("--must-run", action="store_true", help="a server that does not answer is a fault")
-    check.set_defaults(run=_check)
-
-    status = commands_.add_parser("status", help="write who is connected, and when certificates end")
-    status.add_argument("--network", type=Path, required=True)
-    status.set_defaults(run=_status)
-
-    server = commands_.add_parser("serve", help="be the network's server, as `collegium node start` does")
-    server.add_argument("--kit", type=Path, required=True)
-    server.set_defaults(run=_serve, out=None)
-
-    for command in (initial_adapter, template, train, evaluate, policy, check, status):
-        command.add_argument("--out", type=Path, required=True)
-    for command in (train, evaluate, check, status, server):
-        command.add_argument(
-            "--exit-with-parent", type=int, metavar="PID", help="end when the process PID, the caller, dies"
-        )
-    return parser
-
-
-def _add_job_arguments(command: argparse.ArgumentParser) -> None:
-    command.add_argument("--spec", type=Path, required=True)
-    command.add_argument("--network", type=Path, required=True)
-    command.add_argument("--parent", type=Path, required=True)
-    command.add_argument("--round", type=int, default=1, help="rounds played + 1, for the learning rate")
-    command.add_argument("--deadline-unix-s", type=float, default=None)
-    command.add_argument(
-        "--policy-digest", metavar="DIGEST", help="the network's policy as it approved the task on chain"
-    )
-    command.add_argument(
-        "--purpose",
-        help="what the job is for, in a word; asked again for the same, a deployed federation does it once",
-    )
-
-
-def _job_options(options: argparse.Namespace) -> commands.JobOptions:
-    purpose = secrets.token_hex(16) if options.purpose is None else options.purpose
-    if _PURPOSE.fullmatch(purpose) is None:
-        raise InvalidInputError(f"--purpose {purpose!r}: at most 96 letters, digits, '.', '_', ':' and '-'")
-    if not 1 <= options.round <= MAX_ROUNDS:
-        raise InvalidInputError(f"--round {options.round}: rounds count from 1 to {MAX_ROUNDS}")
-    asked_unix_s, deadline_unix_s = time.time(), options.deadline_unix_s
-    return commands.JobOptions(
-        spec_file=options.spec,
-        network_file=options.network,
-        parent_file=options.parent,
-        round_number=options.round,
-        out_folder=options.out.resolve(),
-        asked_unix_s=asked_unix_s,
-        deadline_unix_s=asked_unix_s + DEFAULT_JOB_SECONDS if deadline_unix_s is None else deadline_unix_s,
-        exit_with_parent=options.exit_with_parent,
-        policy_digest=options.policy_digest,
-        purpose=purpose,
-    )
-
-
-def parse_named_files(pairs: Sequence[str], option: str, taken: Sequence[str]) -> dict[str, Path]:
-    """Files by the names that an option gives them, none of which is ``taken``.
-
-    Raises:
-        InvalidInputError.
-    """
-    files: dict[str, Path] = {}
-    for pair in pairs:
-        name, separator, file = pair.partition("=")
-        if not separator or not file or _ADAPTER_NAME.fullmatch(name) is None:
-            raise InvalidInputError(
-                f"{option} {pair!r}: NAME=FILE is needed, NAME of letters, digits, '.', '_' and '-'"
-            )
-        if name in files or name in taken:
-            raise InvalidInputError(f"{option} {pair!r}: the name {name!r} is taken")
-        try:
-            require_root_only(Path(file))
-        except UnsafePathError as error:
-            raise InvalidInputError(f"{option}: {error}") from error
-        files[name] = Path(file)
-    return files
-
-
-def _init_adapter(options: argparse.Namespace) -> None:
-    commands.init_adapter(options.draft, options.model_cache, options.out)
-
-
-def _template(options: argparse.Namespace) -> None:
-    from tier_local.data.task_templates import build_template_draft
-
-    make_output_folder(options.out)
-    draft = options.out / "draft.json"
-    atomic_write(
-        draft, build_template_draft(options.model, options.model_cache, options.rank, options.max_tokens)
-    )
-    commands.init_adapter(draft, options.model_cache, options.out)
-
-
-def _train(options: argparse.Namespace) -> None:
-    with _followed(options.out):
-        report = commands.train(_job_options(options))
-    first, last = (
-        "?" if loss is None else f"{loss:.3f}" for loss in (report.first_loss_nats, report.last_loss_nats)
-    )
-    sys.stdout.write(f"{options.out}: trained in {report.seconds:.0f} s, loss {first} to {last} nats\n")
-
-
-def _evaluate(options: argparse.Namespace) -> None:
-    candidates = parse_named_files(options.candidate, "--candidate", taken=[PARENT])
-    with _followed(options.out):
-        commands.evaluate(_job_options(options), candidates)
-
-
 @contextmanager
-def _followed(out_folder: Path) -> Iterator[None]:
-    """Show how far the job is, where somebody looks at it."""
+def _show_progress(out_folder: Path) -> Iterator[None]:
+    """Poll the job's progress file and draw it as bars, if stderr is a terminal."""
+    from tier_local.report import PROGRESS_FILE, Progress
+
     if not sys.stderr.isatty():
         yield
         return
-    from tier_local.cli.common import progress_bars
+    finished = threading.Event()
 
-    ended = threading.Event()
-
-    def follow() -> None:
-        with progress_bars() as say:
-            while not ended.wait(0.5):
+    def poll() -> None:
+        with progress_bars() as update:
+            while not finished.wait(0.5):
                 with suppress(OSError):
-                    found = Progress.model_validate_json((out_folder / PROGRESS_FILE).read_bytes())
-                    say(found.stage, found.done, found.total)
+                    progress = Progress.model_validate_json((out_folder / PROGRESS_FILE).read_bytes())
+                    update(progress.stage, progress.done, progress.total)
 
-    follower = threading.Thread(target=follow)
-    follower.start()
+    poller = threading.Thread(target=poll)
+    poller.start()
     try:
         yield
     finally:
-        ended.set()
-        follower.join()
+        finished.set()
+        poller.join()
 
 
-def _check(options: argparse.Namespace) -> None:
-    from tier_local.runners.network_checks import network_checks
+# The subprocess interface. A custom `inner_command` in node.toml has to offer the same command names.
+# Plain tracebacks: they go to a log file, and Typer's would show local variables.
+app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
+for _command in (init_adapter, template, train, evaluate, network_policy, check, status, serve):
+    app.command()(_command)
 
-    network = Network.read(options.network)
-    spec = options.spec and commands.read_spec(options.spec)
-    out = options.out.resolve()
-    make_output_folder(out)
-    found = network_checks(network, spec, out, options.exit_with_parent, must_run=options.must_run)
-    atomic_write(out / "checks.json", json.dumps([check.model_dump() for check in found]).encode())
+network_app = typer.Typer(help="Evaluate across a network's hospitals, and check them.", no_args_is_help=True)
+network_app.command()(evaluate)
+network_app.command()(check)
+network_app.command()(status)
+network_app.command("policy")(network_policy)
 
-
-def _status(options: argparse.Namespace) -> None:
-    from tier_local.runners.network_status import get_network_status
-
-    status = get_network_status(Network.read(options.network))
-    make_output_folder(options.out)
-    atomic_write(options.out / STATUS_FILE, status.model_dump_json().encode())
-
-
-def _serve(options: argparse.Namespace) -> None:
-    try:
-        become_owner_of(options.kit)
-    except (InstallationUnreadableError, UnsafePathError) as error:
-        raise InvalidInputError(str(error)) from error
-    serve(Kit.load(options.kit), options.exit_with_parent)
-
-
-def _network_policy(options: argparse.Namespace) -> None:
-    commands.write_network_policy(options.network, options.out)
+server_app = typer.Typer(add_completion=False)
+server_app.command("server")(serve)

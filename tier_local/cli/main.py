@@ -2,6 +2,7 @@
 
 import typer
 
+from tier_local.cli import jobs
 from tier_local.cli.data import data_app
 from tier_local.cli.model import model_app
 from tier_local.cli.policy import egress_app, policy_app
@@ -12,6 +13,8 @@ app = typer.Typer(
     add_completion=False,
     no_args_is_help=True,
 )
+app.command()(jobs.train)
+app.add_typer(jobs.network_app, name="network")
 app.add_typer(policy_app, name="policy")
 app.add_typer(egress_app, name="egress")
 app.add_typer(model_app, name="model")

@@ -5,7 +5,8 @@ from typing import Annotated
 
 import typer
 
-from tier_local.cli.common import JsonOption, handle_errors, print_result
+from collegium.cli.output import JsonOption, print_result
+from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
 
 model_app = typer.Typer(

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tier_local.cli.common import JsonOption, fail, print_result
-from tier_local.errors import ExitCode
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption, fail, print_result
 
 if TYPE_CHECKING:
     from tier_local.policy.egress import EgressRow

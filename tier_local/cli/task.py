@@ -5,11 +5,11 @@ from typing import Annotated
 
 import typer
 
+from collegium.cli.output import JsonOption, print_result
 from collegium.system.files import atomic_write
-from tier_local.cli.common import JsonOption, handle_errors, print_result
+from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption, FilesArgument
 from tier_local.errors import InvalidInputError
-from tier_local.imports import do_without_torch
 
 app = typer.Typer(help="Write a task, and make its first adapter.", no_args_is_help=True)
 
@@ -41,8 +41,7 @@ def draft(
         source = models.resolve_source(model, model_cache)
         take = models.add if source.kind == "hub" else models.resolve_digest
         folder = models.model_path(take(source, model_cache), model_cache)
-        # Late: transformers is needed for the tokenizer only, and bad files are refused before.
-        do_without_torch()
+        # Imported late, so that invalid files are rejected before the slow import of transformers.
         from tier_local.data import drafts
         from tier_local.training.encoding import load_tokenizer
 

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.cli.output import JsonOption, print_result, progress_bars
 from contracts.sanitize import sanitize_text
-from tier_local.cli.common import JsonOption, handle_errors, print_result, progress_bars
+from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
@@ -72,7 +73,7 @@ def evaluate(
         if medical_set and column:
             raise InvalidInputError("the columns of a --medical-set are known; leave out --column")
         spec = commands.read_spec(task)
-        files = parse_named_files(adapter or (), "--adapter", taken=["base"])
+        files = parse_named_files(adapter or (), "--adapter", reserved=["base"])
         adapters = {name: commands.load_adapter_tensors(spec, file, name) for name, file in files.items()}
         found = (
             load_benchmark(records, medical_set)

@@ -22,6 +22,7 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
@@ -30,7 +31,6 @@ from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from tier_local.errors import (
     PROCESS_KILLED_MESSAGE,
-    ExitCode,
     InnerRoundError,
     InvalidInputError,
     JobFailedError,

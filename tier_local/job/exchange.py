@@ -15,13 +15,13 @@ from typing import Annotated, Any, Literal, Self
 import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from tier_local.errors import (
-    ExitCode,
     InnerRoundError,
     InvalidInputError,
     JobFailedError,
@@ -218,7 +218,7 @@ class Outcome(_JsonFile):
     """The result file of a job: the network's aggregate metrics, or the reason for failure."""
 
     failure: str | None = None
-    exit_code: ExitCode = ExitCode.DONE
+    exit_code: ExitCode = ExitCode.OK
     refused_by: SiteName | None = None
     """The site whose policy refused the job."""
     rule: str | None = None

@@ -10,13 +10,17 @@ All of it is NVFlare's own (``nvflare cert`` and ``nvflare package``), run as co
 """
 
 import json
+import os
 import re
 import shutil
+import subprocess
+import sys
 import zipfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from site import getuserbase
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
@@ -24,8 +28,9 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
-from tier_local.provisioning import nvflare_commands
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit, Role
+
+_NVFLARE_TIMEOUT_S = 120.0
 
 CERTIFICATE_VALIDITY_DAYS = 360
 REQUEST_FOLDER = "request"
@@ -332,12 +337,25 @@ def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
 
 def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     """Run an ``nvflare`` command; what it says it made. Its record of what was signed goes to ``home``."""
-    done = nvflare_commands.run(home, ["--format", "json", *arguments])
+    # PYTHONUSERBASE keeps Python's user site-packages from moving to `home` along with HOME.
+    environment = os.environ | {"HOME": str(home.resolve()), "PYTHONUSERBASE": getuserbase()}
     try:
-        output = json.loads(done.output.strip().splitlines()[-1])
+        done = subprocess.run(
+            [sys.executable, "-P", "-m", "nvflare.cli", "--format", "json", *arguments],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_NVFLARE_TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired as error:
+        raise InvalidInputError(f"nvflare {arguments[0]} timed out; run the command again") from error
+    try:
+        output = json.loads(done.stdout.strip().splitlines()[-1])
     except (ValueError, IndexError) as error:
-        raise InvalidInputError(f"nvflare {arguments[0]} failed: {done.errors.strip()[-300:]}") from error
-    if done.exit_code != 0 or output.get("status") != "ok":
+        raise InvalidInputError(f"nvflare {arguments[0]} failed: {done.stderr.strip()[-300:]}") from error
+    if done.returncode != 0 or output.get("status") != "ok":
         raise InvalidInputError(f"nvflare {arguments[0]}: {output.get('message', 'refused')}")
     data: dict[str, Any] = output["data"]
     return data

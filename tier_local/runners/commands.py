@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from importlib.machinery import PathFinder
 from pathlib import Path
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
@@ -16,7 +17,7 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
 from tier_local.data.task_files import read_draft
-from tier_local.errors import ExitCode, InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.job.exchange import PARENT, JobKind, Outcome
 from tier_local.job.request import LOG_FILE, JobRequest

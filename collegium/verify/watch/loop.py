@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 
 import typer
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.system.retry import backoff_delay_s
-from collegium.verify.command import ExitCode
 from collegium.verify.watch.watcher import Watcher
 from contracts.sanitize import sanitize_line
 

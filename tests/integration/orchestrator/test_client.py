@@ -13,8 +13,8 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.cli.output import ExitCode
 from collegium.client import artifacts
 from collegium.client.api import Client
 from collegium.client.errors import HubRejectedError, HubUnavailableError
@@ -262,8 +262,8 @@ def test_files_at_the_command_line(rig: Rig, url: str, tmp_path: Path) -> None:
         return done.exit_code, envelope.get("data") or envelope["error"]["code"]
 
     digest, out = sha256_digest(DATA[5:]), tmp_path / "out"
-    assert collegium("put", "--file", str(file)) == (ExitCode.DONE, {"digest": digest})
-    assert collegium("get", "--digest", digest, "--out", str(out))[0] == ExitCode.DONE
+    assert collegium("put", "--file", str(file)) == (ExitCode.OK, {"digest": digest})
+    assert collegium("get", "--digest", digest, "--out", str(out))[0] == ExitCode.OK
     assert out.read_bytes() == DATA[5:]
     assert collegium("get", "--digest", sha256_digest(b"?"), "--out", str(out)) == (
         ExitCode.BAD_INPUT,

@@ -15,8 +15,8 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.cli.output import ExitCode
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
@@ -78,7 +78,7 @@ class Terminal:
         done = CliRunner().invoke(app, [*arguments, "--json"])
         envelope = json.loads(done.stdout)
         assert set(envelope) == ({"ok", "data"} if envelope["ok"] else {"ok", "error"})
-        assert envelope["ok"] == (done.exit_code == ExitCode.DONE)
+        assert envelope["ok"] == (done.exit_code == ExitCode.OK)
         assert len(done.stdout.splitlines()) == 1
         if arguments[0] != "node" or not envelope["ok"]:
             assert done.stderr.strip(), "people are told something too"
@@ -112,7 +112,7 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_pa
     create = ("tokens", "create", "--name", "export", "--role", "auditor", "--days", "7", "--out", str(out))
     code, made = terminal.as_holder(admin, *create, "--operation", "list_tasks", "--operation", "list_nodes")
     assert (code, made["role"], made["operations"]) == (
-        ExitCode.DONE,
+        ExitCode.OK,
         "auditor",
         ["list_nodes", "list_tasks"],
     )
@@ -122,19 +122,19 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_pa
     assert status_of(terminal.url, secret) == 200
 
     code, listed = terminal.as_holder(admin, "tokens", "list")
-    assert code == ExitCode.DONE
+    assert code == ExitCode.OK
     assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "coordinator", "export"}
     assert all("secret" not in item for item in listed["items"])
 
     rotated = tmp_path / "rotated.token"
     rotate = ("tokens", "rotate", "--out", str(rotated))
     code, again = terminal.as_holder(admin, *rotate, "--token", str(made["token"]))
-    assert (code, again["token"]) == (ExitCode.DONE, made["token"])
+    assert (code, again["token"]) == (ExitCode.OK, made["token"])
     new_secret = terminal.written(rotated)
     assert (status_of(terminal.url, secret), status_of(terminal.url, new_secret)) == (401, 200)
 
     assert terminal.as_holder(admin, "tokens", "revoke", "--token", str(made["token"])) == (
-        ExitCode.DONE,
+        ExitCode.OK,
         {"token": made["token"]},
     )
     assert status_of(terminal.url, new_secret) == 401
@@ -144,10 +144,10 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_pa
 def test_whoever_asks_replaces_its_own_token(rig: Rig, terminal: Terminal, tmp_path: Path) -> None:
     auditor = terminal.token_file("auditor", bearer(rig.auditor))
     code, _ = terminal.as_holder(auditor, "tokens", "rotate", "--out", str(auditor))
-    assert code == ExitCode.DONE
+    assert code == ExitCode.OK
     assert status_of(terminal.url, bearer(rig.auditor)) == 401
     assert status_of(terminal.url, terminal.written(auditor)) == 200
-    assert terminal.as_holder(auditor, "tokens", "list")[0] == ExitCode.DONE
+    assert terminal.as_holder(auditor, "tokens", "list")[0] == ExitCode.OK
 
 
 def test_what_is_refused_leaves_no_file(rig: Rig, terminal: Terminal, tmp_path: Path) -> None:
@@ -182,7 +182,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
             time.sleep(0.01)
         rig.play_round(1)
         done = watching.result(DEADLINE_S)
-    assert done.exit_code == ExitCode.DONE, done.output
+    assert done.exit_code == ExitCode.OK, done.output
     assert json.loads(done.stdout)["data"]["rounds"][0]["phase"] == "final"
     assert [line.split(",")[0] for line in done.stderr.splitlines()][-2:] == [
         "round 1: final",
@@ -257,10 +257,10 @@ def test_a_node_signs_in(rig: Rig, terminal: Terminal, node_config: Path, tmp_pa
         "--out",
         str(out),
     )
-    assert terminal.say(*login) == (ExitCode.DONE, {"node": NODE.address, "file": str(out)})
+    assert terminal.say(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
     terminal.written(out)
     code, listed = terminal.as_holder(out, "tokens", "list")
-    assert code == ExitCode.DONE
+    assert code == ExitCode.OK
     assert {item["node"] for item in listed["items"]} == {NODE.address}
 
     write_key(node_config, NETWORKS[1].key)
@@ -283,10 +283,10 @@ def test_a_browser_is_signed_out_at_once(rig: Rig, terminal: Terminal) -> None:
         for name, client in (("admin", rig.admin), ("auditor", rig.auditor))
     )
     code, listed = terminal.as_holder(auditor, "sessions", "list")
-    assert (code, [item["name"] for item in listed["items"]]) == (ExitCode.DONE, ["ada (SSO)", "bob (SSO)"])
+    assert (code, [item["name"] for item in listed["items"]]) == (ExitCode.OK, ["ada (SSO)", "bob (SSO)"])
     number = str(listed["items"][0]["session"])
     assert terminal.as_holder(auditor, "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
-    assert terminal.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.DONE
+    assert terminal.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.OK
     assert [sessions.holder_of(secret) is None for secret in secrets] == [True, False]
     assert terminal.as_holder(admin, "sessions", "end", "--session", number) == (
         ExitCode.BAD_INPUT,

@@ -10,12 +10,13 @@ from typing import Any
 import pytest
 from structlog.contextvars import clear_contextvars
 
+from collegium.system.redaction import REDACTED
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import log_context
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import begin, correlation_id
-from orchestrator.monitoring.logs import BLOT, log_handler
+from orchestrator.monitoring.logs import log_handler
 
 TOKEN = "collegium_" + "Zx9" * 14
 WEBHOOK_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
@@ -64,7 +65,7 @@ def test_an_exception_stays_in_its_line(log: Log) -> None:
     except RuntimeError:
         log.logger.exception("trying again")
     (line,) = log.lines
-    assert "RuntimeError: refused: " + BLOT in line["exception"]
+    assert "RuntimeError: refused: " + REDACTED in line["exception"]
     assert "test_orchestrator_logs.py" in line["exception"]
 
 
@@ -84,12 +85,12 @@ def test_what_is_bound_stands_in_the_line(log: Log) -> None:
 @pytest.mark.parametrize(
     ("said", "written"),
     [
-        (f"token {TOKEN}.", f"token {BLOT}."),
-        ({"authorization": f"Bearer {TOKEN}"}, "{'authorization': 'Bearer " + BLOT + "'}"),
-        ("Authorization: bearer abcdefgh.ijkl-mn", f"Authorization: bearer {BLOT}"),
-        (f"secret={WEBHOOK_SECRET}", f"secret={BLOT}"),
-        ("postgresql://hub:pa55-word@db/hub", f"postgresql://{BLOT}@db/hub"),
-        ("http://:pass@rpc:8545/", f"http://{BLOT}@rpc:8545/"),
+        (f"token {TOKEN}.", f"token {REDACTED}."),
+        ({"authorization": f"Bearer {TOKEN}"}, "{'authorization': 'Bearer " + REDACTED + "'}"),
+        ("Authorization: bearer abcdefgh.ijkl-mn", f"Authorization: bearer {REDACTED}"),
+        (f"secret={WEBHOOK_SECRET}", f"secret={REDACTED}"),
+        ("postgresql://hub:pa55-word@db/hub", f"postgresql://{REDACTED}@db/hub"),
+        ("http://:pass@rpc:8545/", f"http://{REDACTED}@rpc:8545/"),
         ("0x" + "ab" * 32, "0x" + "ab" * 32),
         ("http://rpc:8545/a@b", "http://rpc:8545/a@b"),
         ("a bearer token is needed", "a bearer token is needed"),
@@ -110,7 +111,7 @@ def test_development_has_lines_for_reading() -> None:
         log.logger.handlers.clear()
         log.logger.propagate = True
     text = log.stream.getvalue()
-    assert f"block 7 {BLOT}" in text
+    assert f"block 7 {REDACTED}" in text
     assert not text.startswith("{")
 
 

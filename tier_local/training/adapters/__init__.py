@@ -15,7 +15,6 @@ import torch
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
 from tier_local.errors import InvalidInputError, is_out_of_memory
-from tier_local.training import peft_alone  # noqa: F401
 from tier_local.training.adapters import full, ia3, lora, prefix_tuning, prompt_tuning
 from tier_local.training.adapters.attached import AttachedAdapter
 from tier_local.training.language_model import LanguageModel

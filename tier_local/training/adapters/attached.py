@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 import torch
+from peft import get_peft_model, get_peft_model_state_dict
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.errors import InvalidInputError
-from tier_local.training.peft_alone import without_bitsandbytes
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -58,9 +58,7 @@ class PeftAdapter(AttachedAdapter):
 
     def __init__(self, model: PreTrainedModel, peft_config: Any, first_block: int = 0) -> None:
         """Raises InvalidInputError where PEFT refuses the model's modules, or would not save all that is trained."""
-        from peft import get_peft_model, get_peft_model_state_dict
-
-        with warnings.catch_warnings(), without_bitsandbytes():
+        with warnings.catch_warnings():
             # PEFT asks transformers for this by a name that transformers is about to drop.
             warnings.filterwarnings("ignore", message=".*is_gradient_checkpointing", category=FutureWarning)
             # It sees for itself which way round a layer's weights are, and tells that it did.

@@ -22,6 +22,7 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from collegium.cli import plugins
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
@@ -48,7 +49,7 @@ from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
-from tier_local.errors import ExitCode, InvalidInputError
+from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.runners.environment import federation_environment
 from tier_local.training import model_cache

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.cli.output import ExitCode
 from collegium.client.api import Client
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
@@ -232,7 +232,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     rig.execute_action(VoidRound(task=1, round=1))
     assert not any(rig.get("/v1/tasks/1")["points"].values())
     code, data = collegium("rounds", "points", "--task", "1")
-    assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.DONE, [True] * 3)
+    assert (code, [each["is_voided"] for each in data["items"]]) == (ExitCode.OK, [True] * 3)
     (fault,) = collegium("rounds", "faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
     with rig.database.read() as unit:

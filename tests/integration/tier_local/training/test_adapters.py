@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
+import peft
 import pytest
 import torch
 import typer
@@ -22,7 +23,6 @@ from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
 from tier_local.training.language_model import LanguageModel, load_model
-from tier_local.training.peft_alone import peft
 
 OF_EACH_KIND = ("llama", "gemma2", "gpt2", "phi3")
 METHODS: dict[str, dict[str, Any]] = {

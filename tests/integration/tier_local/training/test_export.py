@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import peft
 import pytest
 import torch
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
@@ -21,7 +22,6 @@ from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
 from tier_local.training.export import BaseModelName, export_adapter, export_merged
 from tier_local.training.language_model import load_model_as_stored
-from tier_local.training.peft_alone import peft
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
 DATA = ChatData(kind="chat", template="plain", max_tokens=64)

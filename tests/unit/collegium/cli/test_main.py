@@ -12,8 +12,8 @@ import typer
 from typer.testing import CliRunner
 
 from collegium.cli import main, plugins
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
-from collegium.cli.output import ExitCode
 from orchestrator.migrations.migrate import migrate
 
 runner = CliRunner()

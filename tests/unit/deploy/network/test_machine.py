@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from collegium.cli.exit_codes import ExitCode
 from deploy.network import machine
 from deploy.network.machine import Failure, run_as_owner
 from deploy.network.node_setup import NodeSummary
-from tier_local.errors import ExitCode, InvalidInputError
+from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
 
 HOSPITAL = HospitalSettings(

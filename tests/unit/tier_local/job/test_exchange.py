@@ -6,9 +6,10 @@ import numpy as np
 import pytest
 from nvflare.fuel.utils import fobs
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import MAX_PROPOSERS
-from tier_local.errors import ExitCode, InvalidInputError, JobFailedError
+from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import (
     FileReference,
     LossSums,

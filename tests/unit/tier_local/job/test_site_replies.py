@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.mean import mean
@@ -17,7 +18,7 @@ from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
-from tier_local.errors import ExitCode, InvalidInputError
+from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import (
     FileReference,
     JobFile,

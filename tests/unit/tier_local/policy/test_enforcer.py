@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
@@ -25,7 +26,7 @@ from tests.support.local_policies import (
     unix_s,
 )
 from tests.support.paths import REPOSITORY
-from tier_local.errors import ExitCode, InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import decode_failure, decode_refusal_rule, encode_failure
 from tier_local.policy import resources
 from tier_local.policy.egress import (

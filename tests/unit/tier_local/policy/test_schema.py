@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
+from collegium.cli.exit_codes import ExitCode
 from contracts.digests import ZERO_DIGEST
 from tests.support.local_policies import policy_fields
 from tests.support.paths import REPOSITORY
-from tier_local.errors import ExitCode, PolicyRefusalError
+from tier_local.errors import PolicyRefusalError
 from tier_local.policy.schema import (
     MAX_POLICY_BYTES,
     AllowedHours,
