@@ -31,3 +31,15 @@ class ContractRevertError(ChainError):
     def __init__(self, reason: str) -> None:
         super().__init__(f"the contract refuses the call: {reason}")
         self.reason = reason
+
+
+class TransactionFailedError(ContractRevertError):
+    """A transaction was mined but reverted, and repeating the call does not reveal why."""
+
+
+class NonceUsedError(ChainError):
+    """Another transaction was mined with the same nonce. Sign the call again with the next nonce."""
+
+
+class InsufficientFundsError(ChainError):
+    """The sending account's balance does not cover the transaction's gas."""

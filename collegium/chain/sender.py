@@ -1,32 +1,31 @@
-"""One sending account: estimates, prices, signs, broadcasts and follows its transactions."""
+"""The transaction sender of hub, nodes and commands: estimates, prices, signs and broadcasts."""
 
-import time
 from collections.abc import Iterable
 from typing import Any
 
 from collegium.chain.client import Rpc
-from collegium.chain.fees import fetch_gas_prices
-from collegium.chain.safe_web3 import Account, reprice_transaction
-from orchestrator.chain.calls import CallData
-from orchestrator.chain.ports import (
+from collegium.chain.errors import (
     ChainError,
     ContractRevertError,
-    FeeEstimate,
-    Fees,
+    InsufficientFundsError,
     NonceUsedError,
-    OutboxRules,
-    SignedTransaction,
+    TransactionFailedError,
 )
+from collegium.chain.fees import fetch_gas_prices
+from collegium.chain.safe_web3 import Account, open_web3, reprice_transaction
+from collegium.chain.transactions import DEFAULT_MAX_FEE_WEI, CallData, FeeEstimate, Fees, SignedTransaction
+from collegium.chain.values import parse_object
+from collegium.system.retry import build_retrying
 
+RECEIPT_TIMEOUT_S = 180.0
 _GAS_MARGIN_PERCENT = 150
-"""Gas limit in percent of the estimate: other transactions may come first and change the work."""
+"""Gas limit as a percentage of the estimate: earlier transactions may change how much work a call does."""
 _MAX_TRANSACTION_GAS = 2**24
-"""Chains with EIP-7825 refuse a higher gas limit. The largest rounds need most of it."""
+"""Chains with EIP-7825 reject a higher gas limit. The largest rounds need most of it."""
 _BASE_FEE_MULTIPLE = 2
-"""The base fee may double before the transaction is out-priced."""
-_MINED_WITHIN_S = 180.0
-_POLL_S = 0.02
-_LONGEST_POLL_S = 0.5
+"""The base fee may double before the transaction is priced out."""
+_INITIAL_POLL_S = 0.02
+_MAX_POLL_S = 0.5
 
 
 def choose_gas_limit(estimate: int, block_gas_limit: int) -> int:
@@ -36,94 +35,138 @@ def choose_gas_limit(estimate: int, block_gas_limit: int) -> int:
 
 
 class TransactionSender:
-    """An account with gas; the key stays inside. Every method may raise ChainError."""
+    """Signs and sends the transactions of one account. Every method may raise ``ChainError``.
+
+    Args:
+        rpc: The connection to the chain.
+        chain_id: The chain that transactions are signed for.
+        private_key: The account's key as a hex string. It never leaves this process.
+        max_fee_wei: The most that a transaction offers per unit of gas, or None for no limit.
+    """
 
     def __init__(
-        self, rpc: Rpc, chain_id: int, private_key: str, max_fee_wei: int = OutboxRules.max_fee_wei
+        self, rpc: Rpc, chain_id: int, private_key: str, max_fee_wei: int | None = DEFAULT_MAX_FEE_WEI
     ) -> None:
         self._rpc = rpc
+        self._eth = open_web3(rpc).eth
         self._chain_id = chain_id
         self._max_fee_wei = max_fee_wei
         self._account = Account.from_key(private_key)
         self.sender = str(self._account.address)
 
     def next_nonce(self) -> int:
-        """The account's nonce counting transactions that are mined."""
-        return self._rpc.request_int("eth_getTransactionCount", self.sender, "latest")
+        """Return the account's next nonce, counting only mined transactions."""
+        return self._eth.get_transaction_count(self._account.address, "latest")
 
     def nonce_at(self, block_number: int) -> int:
-        """The account's next nonce as of the end of a block."""
-        return self._rpc.request_int("eth_getTransactionCount", self.sender, hex(block_number))
+        """Return the account's next nonce as of the end of a block."""
+        return self._eth.get_transaction_count(self._account.address, block_number)
 
     def market(self) -> FeeEstimate:
-        """What the next block asks for a unit of gas."""
+        """Return the current base fee and the suggested tip."""
         prices = fetch_gas_prices(self._rpc)
         return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        """The same transaction at the same nonce, signed for other fees."""
-        return self._with_signature(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
+        """Sign the same transaction again, at the same nonce and with other fees."""
+        return self._sign_fields(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:
-        """Hand a signed transaction to the chain; handing it twice is harmless.
+        """Send a signed transaction to the chain. Sending it twice is harmless.
 
-        Nodes word "I have it already" in many ways, so a refusal is judged by what the chain then knows.
+        Clients word "already known" in many ways, so after an error the chain's state decides what happened.
 
         Raises:
-            NonceUsedError: it can never be mined, because another transaction took its nonce.
+            NonceUsedError: It can never be mined, because another transaction used its nonce.
         """
         try:
-            self._rpc.request("eth_sendRawTransaction", "0x" + transaction.raw.hex())
-        except ChainError as refusal:
-            if isinstance(refusal, ContractRevertError):
-                return  # a node that executes on arrival: the transaction is in, its receipt says it failed
+            self._eth.send_raw_transaction(transaction.raw)
+        except ContractRevertError:
+            # Some clients execute on arrival. The transaction is mined, and its receipt shows the failure.
+            return
+        except ChainError as error:
             if self.knows(transaction.hash):
                 return
             if self.next_nonce() > transaction.nonce:
-                taken = f"another transaction took nonce {transaction.nonce} of {self.sender}"
-                raise NonceUsedError(taken) from refusal
+                message = f"another transaction took nonce {transaction.nonce} of {self.sender}"
+                raise NonceUsedError(message) from error
             raise
 
     def knows(self, transaction_hash: str) -> bool:
-        """Whether the chain has the transaction, mined or waiting."""
+        """Return whether the chain has the transaction, mined or pending."""
         return self._rpc.request("eth_getTransactionByHash", transaction_hash) is not None
 
-    def transact(self, data: CallData) -> dict[str, Any]:
-        """Send one transaction and wait for its receipt: for commands, which have no outbox.
+    def transact(
+        self, data: CallData, *, after_pending: bool = False, timeout_s: float = RECEIPT_TIMEOUT_S
+    ) -> dict[str, Any]:
+        """Send one transaction and wait until it is mined. For commands, which have no outbox.
+
+        Args:
+            data: The call or contract creation.
+            after_pending: Queue behind the account's pending transactions. By default the transaction
+                competes with them for a nonce, so a command that is run again cannot pay twice.
+            timeout_s: How long to wait for the receipt.
+
+        Returns:
+            The receipt as JSON-RPC returns it.
 
         Raises:
-            ContractRevertError: the contract would revert, or did.
-            ChainError: it was not mined in time; it may still be.
+            InsufficientFundsError: The account cannot pay for the gas.
+            ContractRevertError: The call would revert, or it reverted when mined.
+            ChainError: It was not mined in time. It may still be mined later.
         """
-        transaction = self._sign_data(data, self.next_nonce())
+        address = self._account.address
+        nonce = self._eth.get_transaction_count(address, "pending" if after_pending else "latest")
+        fields, fees = self._build_fields(data, self._estimate(data), nonce)
+        if self._eth.get_balance(address, "latest") < (cost_wei := fields["gas"] * fees.max_wei):
+            raise InsufficientFundsError(f"{address} needs {cost_wei} wei for gas; fund the account")
+        transaction = self._sign_fields(fields, fees)
         self.broadcast(transaction)
-        deadline_s, pause_s = time.monotonic() + _MINED_WITHIN_S, _POLL_S
-        while (receipt := self._rpc.request("eth_getTransactionReceipt", transaction.hash)) is None:
-            if time.monotonic() > deadline_s:
-                raise ChainError(
-                    f"transaction {transaction.hash} is not mined yet; look for it before you send another"
-                )
-            time.sleep(pause_s)
-            pause_s = min(pause_s + _POLL_S, _LONGEST_POLL_S)
-        if receipt["status"] != "0x1":
-            raise ContractRevertError(f"transaction {transaction.hash} reverted in its block")
-        return dict(receipt)
+        receipt = self._wait_for_receipt(transaction.hash, timeout_s) | {"transactionHash": transaction.hash}
+        if receipt.get("status") != "0x1":
+            # A receipt holds no revert reason. Running the call again raises it.
+            self._estimate(data)
+            raise TransactionFailedError(f"transaction {transaction.hash} reverted in its block")
+        return receipt
 
-    def _estimates(self, calls: Iterable[CallData]) -> list[int | ContractRevertError]:
+    def _wait_for_receipt(self, transaction_hash: str, timeout_s: float) -> dict[str, Any]:
+        def fetch() -> dict[str, Any]:
+            return parse_object(self._rpc.request("eth_getTransactionReceipt", transaction_hash), "receipt")
+
+        retrying = build_retrying(
+            lambda error: isinstance(error, ChainError),
+            timeout_s=timeout_s,
+            initial_s=_INITIAL_POLL_S,
+            max_s=_MAX_POLL_S,
+        )
+        try:
+            return retrying(fetch)
+        except ChainError as error:
+            raise ChainError(
+                f"transaction {transaction_hash} was sent but is not mined yet; "
+                "check its status before you send another"
+            ) from error
+
+    def _estimate_all(self, calls: Iterable[CallData]) -> list[int | ContractRevertError]:
         return self._rpc.estimate_gas({"from": self.sender, **vars(call)} for call in calls)
 
-    def _sign_data(self, data: CallData, nonce: int) -> SignedTransaction:
-        (estimate,) = self._estimates([data])
+    def _estimate(self, data: CallData) -> int:
+        (estimate,) = self._estimate_all([data])
         if isinstance(estimate, ContractRevertError):
             raise estimate
-        return self._signed(data, estimate, nonce)
+        return estimate
 
-    def _signed(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
+    def _sign(self, data: CallData, gas: int, nonce: int) -> SignedTransaction:
+        return self._sign_fields(*self._build_fields(data, gas, nonce))
+
+    def _build_fields(self, data: CallData, gas: int, nonce: int) -> tuple[dict[str, Any], Fees]:
         prices, limit = fetch_gas_prices(self._rpc), self._max_fee_wei
         base_fee_wei = prices.base_fee_wei or 0
-        if limit < base_fee_wei:
-            raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
-        max_wei = min(_BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei, limit)
+        max_wei = _BASE_FEE_MULTIPLE * base_fee_wei + prices.tip_wei
+        if limit is not None:
+            if limit < base_fee_wei:
+                raise ChainError(f"the base fee of {base_fee_wei} wei is above the limit of {limit}")
+            max_wei = min(max_wei, limit)
         fees = Fees(max_wei, min(prices.tip_wei, max_wei))
         fields = {
             "chainId": self._chain_id,
@@ -133,12 +176,10 @@ class TransactionSender:
             "gas": choose_gas_limit(gas, prices.block_gas_limit),
         }
         if prices.base_fee_wei is None:
-            return self._with_signature(fields | {"gasPrice": max_wei}, fees)
-        return self._with_signature(
-            fields | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": fees.tip_wei}, fees
-        )
+            return fields | {"gasPrice": max_wei}, fees
+        return fields | {"maxFeePerGas": max_wei, "maxPriorityFeePerGas": fees.tip_wei}, fees
 
-    def _with_signature(self, fields: dict[str, Any], fees: Fees) -> SignedTransaction:
+    def _sign_fields(self, fields: dict[str, Any], fees: Fees) -> SignedTransaction:
         signed = self._account.sign_transaction(fields)
         return SignedTransaction(
             hash="0x" + bytes(signed.hash).hex(),

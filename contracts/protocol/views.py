@@ -4,7 +4,7 @@ The caller brings the ``eth_call``, and with it the endpoint, the block and its 
 the fields of the Solidity struct of its name, in their order. A digest or a time that is not there is zero.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
@@ -16,7 +16,6 @@ from eth_utils.crypto import keccak
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.codec import DECODING_ERRORS, abi_encode, abi_type, format_signature, from_abi_value
-from contracts.protocol.deployment import Deployment
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Result, Standing
 from contracts.protocol.terms import Terms
@@ -147,34 +146,6 @@ class SeedView:
 
     status: SeedStatus
     seed: str
-
-
-class Views:
-    """The views of one deployment. Every method raises InvalidViewError, and whatever ``eth_call`` raises."""
-
-    def __init__(self, deployment: Deployment, eth_call: Callable[[str, bytes], bytes]) -> None:
-        """``eth_call`` takes a contract's address and calldata, and returns the answer's bytes."""
-        self._addresses = deployment.addresses
-        self._eth_call = eth_call
-
-    def task(self, task: int) -> TaskView:
-        """One task; the call reverts with ``TaskUnknown`` where there is none."""
-        return self.read(TaskView, "Lens", "taskOf", task)
-
-    def round(self, task: int, round_number: int) -> RoundView:
-        """One round; phase NONE if it was never requested."""
-        return self.read(RoundView, "Lens", "roundOf", task, round_number)
-
-    def node(self, node: str) -> NodeView:
-        """One node."""
-        return self.read(NodeView, "Registry", "nodeOf", node)
-
-    def read(self, kind: type[_T], contract: abi.ContractName, function: str, *arguments: object) -> _T:
-        """Any view, as ``kind``: ``read(int, "Rounds", "pointsOf", task, group)``."""
-        if contract not in self._addresses:
-            raise InvalidViewError(f"this deployment has no {contract}")
-        data = self._eth_call(self._addresses[contract], calldata(contract, function, *arguments))
-        return decode_result(kind, contract, function, data)
 
 
 def calldata(contract: abi.ContractName, function: str, *arguments: object) -> bytes:

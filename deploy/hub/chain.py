@@ -5,6 +5,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, Field
 
+from collegium.chain.bindings import ContractReader
 from collegium.chain.client import Rpc
 from collegium.chain.evm_probe import probe_block_semantics
 from collegium.chain.key_file import read_key
@@ -18,7 +19,6 @@ from collegium.verify.deployed import check_contracts
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import derive_address
-from contracts.protocol.views import calldata
 from deploy.hub.expiry_checks import check_gas_balance, count_affordable_rounds, gas_price_wei
 from orchestrator.chain.deploy import deploy
 from orchestrator.settings import Settings
@@ -100,7 +100,7 @@ def check_chain(settings: Settings) -> Iterator[Check]:
     yield ok("contracts", "they have this version's code")
     chain = Rpc(settings.chain_rpc_url(), deployment.chain_id)
     yield _randomness_check(chain, deployment)
-    if chain.call(deployment.registry, calldata("Registry", "helper"))[12:].hex() != relayer[2:].lower():
+    if ContractReader(chain, deployment.addresses).read(str, "Registry", "helper").lower() != relayer.lower():
         yield failed("relayer", f"it may not request rounds: the council orders name_helper helper={relayer}")
     rounds = count_affordable_rounds(chain, relayer)
     if sentence := check_gas_balance(rounds, relayer, ()):

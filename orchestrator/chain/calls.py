@@ -1,26 +1,10 @@
 """The domain's calls as call data for the contracts."""
 
-from dataclasses import dataclass
-
-from eth_abi.exceptions import EncodingError
-
+from collegium.chain.bindings import encode_function
+from collegium.chain.transactions import CallData
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.views import calldata
 from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteAction, RelayProposal
-
-
-@dataclass(frozen=True)
-class CallData:
-    """What a transaction carries: the contract's address (None creates one), and data as 0x text."""
-
-    to: str | None
-    data: str
-
-    @property
-    def size_in_batch_bytes(self) -> int:
-        """At most what it adds to a transaction with several: its bytes, their place, length and padding."""
-        return len(self.data) // 2 + 96
 
 
 def encode_call(deployment: Deployment, call: Call) -> CallData:
@@ -44,6 +28,6 @@ def encode_deployment_call(
     if contract not in deployment.addresses:
         raise ContractRevertError(f"this deployment has no {contract}")
     try:
-        return CallData(deployment.addresses[contract], "0x" + calldata(contract, function, *arguments).hex())
-    except (EncodingError, ValueError) as error:
+        return CallData(deployment.addresses[contract], encode_function(contract, function, *arguments))
+    except ValueError as error:
         raise ContractRevertError(f"the arguments do not fit: {error}") from error

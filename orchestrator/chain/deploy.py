@@ -9,17 +9,17 @@ from collections.abc import Sequence
 from eth_utils.address import to_checksum_address
 from eth_utils.crypto import keccak
 
+from collegium.chain.bindings import ContractReader, encode_deployment
 from collegium.chain.client import Rpc
 from collegium.chain.evm_probe import require_evm_version
 from collegium.chain.safe_web3 import compute_contract_address
 from collegium.chain.sender import TransactionSender
+from collegium.chain.transactions import CallData
 from collegium.chain.values import parse_bytes
 from contracts.protocol import abi
-from contracts.protocol.codec import abi_encode, abi_type
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.settlement import sort_addresses
-from contracts.protocol.views import InvalidViewError, SeedStatus, SeedView, calldata, decode_result
-from orchestrator.chain.calls import CallData
+from contracts.protocol.views import InvalidViewError, SeedStatus, SeedView
 from orchestrator.chain.ports import ContractRevertError
 
 _FUTURE_BLOCK = (1 << 40) - 1
@@ -54,9 +54,7 @@ def deploy(
     deployer = TransactionSender(rpc, chain_id, deployer_key)
 
     def create(name: abi.ContractName, *arguments: object, **libraries: str) -> str:
-        artifact = abi.load(name).link(libraries)
-        inputs = next((entry["inputs"] for entry in artifact.abi if entry["type"] == "constructor"), ())
-        code = artifact.bytecode + abi_encode([abi_type(each) for each in inputs], arguments).hex()
+        code = encode_deployment(name, *arguments, **libraries)
         return to_checksum_address(deployer.transact(CallData(None, code))["contractAddress"])
 
     require_evm_version(rpc)
@@ -95,8 +93,8 @@ def _check_randomness(rpc: Rpc, address: str) -> str:
     if not code:
         raise ContractRevertError(f"there is no source of randomness at {address}; {remedy}")
     try:
-        result = rpc.call(address, calldata("BlockhashRandomness", "seedOf", _FUTURE_BLOCK))
-        status = decode_result(SeedView, "BlockhashRandomness", "seedOf", result).status
+        reader = ContractReader(rpc, {"BlockhashRandomness": address})
+        status = reader.read(SeedView, "BlockhashRandomness", "seedOf", _FUTURE_BLOCK).status
     except (ContractRevertError, InvalidViewError) as error:
         raise ContractRevertError(
             f"seedOf(uint64) of {address} reverts or returns no seed; {remedy}"

@@ -3,14 +3,15 @@
 from collections.abc import Sequence
 from typing import Any
 
+from collegium.chain.bindings import LogDecoder
 from collegium.chain.client import Rpc
-from collegium.chain.logs import parse_log
 from collegium.chain.reverts import lookup_error_name
 from collegium.chain.sender import TransactionSender
+from collegium.chain.transactions import CallData, SignedTransaction
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import EventDecoder, RelaySkipped
-from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
+from contracts.protocol.events import RelaySkipped
+from orchestrator.chain.calls import encode_call, encode_deployment_call
 from orchestrator.chain.ports import (
     Call,
     ContractRevertError,
@@ -18,7 +19,6 @@ from orchestrator.chain.ports import (
     Receipt,
     RoundMessageCall,
     SignedBatch,
-    SignedTransaction,
 )
 
 _MAX_BATCH_BYTES = 120 * 1024
@@ -35,7 +35,7 @@ class RpcTransactionLane(TransactionSender):
         super().__init__(rpc, deployment.chain_id, private_key, rules.max_fee_wei)
         self._deployment = deployment
         self._max_batch_gas = rules.max_batch_gas
-        self._decoder = EventDecoder(deployment)
+        self._decoder = LogDecoder(deployment.addresses)
 
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
         """Estimate, price and sign a call.
@@ -43,7 +43,8 @@ class RpcTransactionLane(TransactionSender):
         Raises:
             ContractRevertError: the contract would revert, or the arguments do not fit its types.
         """
-        return self._sign_data(encode_call(self._deployment, call), nonce)
+        data = encode_call(self._deployment, call)
+        return self._sign(data, self._estimate(data), nonce)
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
         """Estimate, price and sign one transaction that carries as many of the calls as may share one.
@@ -58,7 +59,7 @@ class RpcTransactionLane(TransactionSender):
                 messages[index] = encode_call(self._deployment, call)
             except ContractRevertError as error:
                 refused[index] = error.reason
-        estimates = self._estimates(messages.values())
+        estimates = self._estimate_all(messages.values())
         taken: list[int] = []
         gas = size_bytes = 0
         for index, estimate in zip(messages, estimates, strict=True):
@@ -77,7 +78,7 @@ class RpcTransactionLane(TransactionSender):
                 self._deployment, "Rounds", "relay", [messages[index].data for index in taken]
             )
         gas += min(len(taken) - 1, _WALLETS) * _WALLET_GAS
-        return SignedBatch(self._signed(data, gas, nonce), tuple(taken), refused)
+        return SignedBatch(self._sign(data, gas, nonce), tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
         """The receipt, or None while the transaction is not mined."""
@@ -96,6 +97,6 @@ class RpcTransactionLane(TransactionSender):
 
     def _skipped(self, logs: Sequence[dict[str, Any]]) -> dict[int, str]:
         # A batch has a log for every message, and reading them all takes its time.
-        decoded = [self._decoder.decode(log["address"], *parse_log(log), only=RelaySkipped) for log in logs]
+        decoded = [self._decoder.decode(log, only=RelaySkipped) for log in logs]
         skips = [event for event in decoded if isinstance(event, RelaySkipped)]
         return {skip.index: lookup_error_name(skip.reason) for skip in skips}

@@ -12,6 +12,7 @@ from pydantic import ConfigDict
 
 from collegium.chain.errors import ChainError as ChainError
 from collegium.chain.errors import ContractRevertError as ContractRevertError
+from collegium.chain.transactions import DEFAULT_MAX_FEE_WEI, FeeEstimate, Fees, SignedTransaction
 from contracts.digests import Digest
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event
@@ -172,32 +173,6 @@ Call = (
 
 
 @dataclass(frozen=True)
-class Fees:
-    """What a transaction pays for a unit of gas at most (EIP-1559): in all, and to the block's maker."""
-
-    max_wei: int
-    tip_wei: int
-
-
-@dataclass(frozen=True)
-class FeeEstimate:
-    """What the next block asks: the newest block's base fee, and the tip that the node suggests."""
-
-    base_fee_wei: int
-    tip_wei: int
-
-
-@dataclass(frozen=True)
-class SignedTransaction:
-    """A transaction ready to broadcast; stored before it is, so that a restart sends the same bytes."""
-
-    hash: str
-    raw: bytes
-    nonce: int
-    fees: Fees
-
-
-@dataclass(frozen=True)
 class SignedBatch:
     """A transaction that carries several calls, and what became of each, by its place in the request.
 
@@ -222,10 +197,6 @@ class Receipt:
     succeeded: bool
     gas_used: int
     skipped: Mapping[int, str] = field(default_factory=dict)
-
-
-class NonceUsedError(ChainError):
-    """Another transaction was mined with this one's nonce: sign the call again with the next nonce."""
 
 
 class ChainReader(Protocol):
@@ -326,7 +297,7 @@ class OutboxRules:
     """Blocks on top of a block that make it final."""
     stuck_after_s: int = 60
     """How long a transaction may wait before it is replaced, if the fees outgrew it."""
-    max_fee_wei: int = 500 * 10**9
+    max_fee_wei: int = DEFAULT_MAX_FEE_WEI
     """The most that a transaction offers for a unit of gas."""
     max_batch_gas: int = 8_000_000
     """The gas by estimate that the messages in one batch may use."""

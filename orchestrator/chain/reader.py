@@ -1,16 +1,15 @@
 """Reads blocks, events and facts from the chain."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from itertools import pairwise
 from typing import Any
 
+from collegium.chain.bindings import ContractReader, LogDecoder
 from collegium.chain.client import Rpc
-from collegium.chain.logs import fetch_block_logs, parse_log
+from collegium.chain.logs import fetch_block_logs
 from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.events import EventDecoder, RelaySkipped, emitter_addresses
-from contracts.protocol.views import Views
+from contracts.protocol.events import RelaySkipped, emitter_addresses
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent
 
 _BATCH_BLOCKS = 100
@@ -22,8 +21,8 @@ class RpcChainReader:
 
     def __init__(self, rpc: Rpc, deployment: Deployment) -> None:
         self._rpc = rpc
-        self._pending = Views(deployment, partial(rpc.call, block="pending"))
-        self._decoder = EventDecoder(deployment)
+        self._pending = ContractReader(rpc, deployment.addresses, "pending")
+        self._decoder = LogDecoder(deployment.addresses)
         self._emitters = emitter_addresses(deployment)
 
     def head(self) -> Block:
@@ -75,7 +74,7 @@ class RpcChainReader:
 
     @parsing_response()
     def _indexed(self, log: dict[str, Any]) -> IndexedEvent | None:
-        event = self._decoder.decode(log["address"], *parse_log(log))
+        event = self._decoder.decode(log)
         if event is None or isinstance(event, RelaySkipped):
             # Anybody can cause those without end, and none changes anything. Of its own the lane reads them.
             return None

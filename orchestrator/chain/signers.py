@@ -8,12 +8,12 @@ from dataclasses import astuple
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.views import calldata
 from orchestrator.chain.rules import SignatureClaim
 
 if TYPE_CHECKING:
-    from collegium.chain.client import Rpc
+    from collegium.chain.bindings import ContractReader
 
 _TIMEOUT_S = 5.0
 """Somebody waits for the answer."""
@@ -30,11 +30,13 @@ class RpcContractSigners:
 
     def have_signed(self, claim: SignatureClaim) -> bool:
         """Whether the contracts would take the signature as the account's now."""
-        question = calldata("Lens", "isSignedBy", *astuple(claim))
-        return int.from_bytes(self._rpc.call(self._deployment.lens, question, gas=hex(_CALL_GAS))) == 1
+        with parsing_response():
+            return self._reader.read(bool, "Lens", "isSignedBy", *astuple(claim), gas=_CALL_GAS)
 
     @cached_property
-    def _rpc(self) -> "Rpc":
+    def _reader(self) -> "ContractReader":
+        from collegium.chain.bindings import ContractReader
         from collegium.chain.client import EndpointPool, Rpc
 
-        return Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
+        rpc = Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
+        return ContractReader(rpc, self._deployment.addresses)

@@ -47,11 +47,12 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Standing, aggregation_weights
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
-from contracts.protocol.views import RoundView, Views, calldata
+from contracts.protocol.views import RoundView, calldata
 from contracts.task import TaskSpec
 from contracts.task.parent import next_parent, read_parent
 from tests.chain.anvil import Anvil
 from tests.support.task_specs import task_spec
+from tests.support.views import Views
 
 TOKEN = 10**18
 RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"

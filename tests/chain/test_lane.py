@@ -5,7 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from collegium.chain.errors import NonceUsedError
 from collegium.chain.sender import choose_gas_limit
+from collegium.chain.transactions import Fees, SignedTransaction
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Commit
@@ -16,11 +18,8 @@ from orchestrator.chain.ports import (
     ChainError,
     ContractRevertError,
     ExecuteAction,
-    Fees,
-    NonceUsedError,
     RelayCommit,
     RequestRound,
-    SignedTransaction,
 )
 from tests.chain.anvil import Anvil
 from tests.chain.world import COUNCIL_KEYS, DEFAULT_TERMS, World

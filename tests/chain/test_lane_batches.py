@@ -8,6 +8,7 @@ import pytest
 
 from collegium.chain.client import Rpc
 from collegium.chain.endpoint import Endpoint, Request
+from collegium.chain.errors import NonceUsedError
 from contracts.protocol.events import Committed
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import Commit
@@ -17,7 +18,6 @@ from orchestrator.chain.ports import (
     Advance,
     ChainError,
     ExecuteAction,
-    NonceUsedError,
     OutboxRules,
     RelayCommit,
     RequestRound,

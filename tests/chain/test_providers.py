@@ -14,11 +14,12 @@ from collegium.chain.client import EndpointPool, Rpc
 from collegium.chain.errors import ChainError, ContractRevertError, RpcRateLimitError, RpcRejectedError
 from collegium.chain.provider_check import check_provider
 from collegium.chain.reverts import parse_revert_reason
+from collegium.chain.transactions import Fees
 from collegium.verify.chain_source import ChainSource
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.views import calldata
 from orchestrator.chain.factory import open_lane, open_reader
-from orchestrator.chain.ports import ExecuteAction, Fees
+from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from tests.chain.anvil import RICH_KEYS
 from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider

@@ -14,6 +14,7 @@ import numpy as np
 from eth_utils.crypto import keccak
 from web3 import HTTPProvider, Web3
 
+from collegium.chain.transactions import SignedTransaction
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
@@ -48,7 +49,6 @@ from orchestrator.chain.ports import (
     RelayProposal,
     RelayReveal,
     RequestRound,
-    SignedTransaction,
 )
 from orchestrator.governance.council.payer import Payer
 from tests.chain.anvil import RICH_KEYS, Anvil

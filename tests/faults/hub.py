@@ -23,7 +23,6 @@ from fastapi.testclient import TestClient
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms
-from contracts.protocol.views import Views
 from orchestrator.app import create_app_from_environment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
@@ -36,6 +35,7 @@ from tests.faults.chain import Chain
 from tests.faults.mortal import Death, run_worker, serve_api
 from tests.support.flower_rig import free_port
 from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
+from tests.support.views import Views
 
 TASK = 1
 ROUND = f"/v1/tasks/{TASK}/rounds/1"

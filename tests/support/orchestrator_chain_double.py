@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from collegium.chain.errors import NonceUsedError
+from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.digests import sha256_digest
 from contracts.protocol.events import CouncilChanged, Event
 from contracts.protocol.governance_actions import CreateTask, GovernanceCall
@@ -23,13 +25,9 @@ from orchestrator.chain.ports import (
     Call,
     ChainError,
     ContractRevertError,
-    FeeEstimate,
-    Fees,
     IndexedEvent,
-    NonceUsedError,
     Receipt,
     SignedBatch,
-    SignedTransaction,
 )
 from tests.chain.evm import FUNDERS, HELPER, Refused
 from tests.chain.reference import Reference, require

@@ -4,21 +4,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from contracts.protocol.governance_actions import CreateTask
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import OutboxProcessor, enqueue
-from orchestrator.chain.ports import (
-    Call,
-    ExecuteAction,
-    FeeEstimate,
-    Fees,
-    OutboxRules,
-    Receipt,
-    RoundMessageCall,
-    SignedBatch,
-    SignedTransaction,
-)
+from orchestrator.chain.ports import Call, ExecuteAction, OutboxRules, Receipt, RoundMessageCall, SignedBatch
 from orchestrator.database import Database, SqlDatabase, UnitOfWork
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_double_rig import ClockDouble

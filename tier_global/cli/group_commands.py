@@ -151,8 +151,8 @@ def _send(
     """Sign a message as the group's owner, send it to the registry, and return the group's new state."""
     from eth_utils.address import is_checksum_address, is_checksum_formatted_address
 
+    from collegium.chain.bindings import encode_function
     from collegium.chain.errors import ContractRevertError
-    from contracts.protocol.views import calldata
     from tier_global.cli.settings import open_settings
     from tier_global.cli.transaction import transact
     from tier_global.errors import NodeRefusalError
@@ -191,7 +191,7 @@ def _send(
         }
     )
     signature = message.sign(deployment.registry_domain, owner_key.reveal())
-    data = calldata("Registry", function, message, signature)
+    data = encode_function("Registry", function, message, signature)
     try:
         transact(chain.rpc, deployment.chain_id, deployment.registry, data, payer_key or owner_key)
     except ContractRevertError as error:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
+from collegium.chain.bindings import encode_function
 from collegium.chain.errors import ContractRevertError
 from collegium.system.clock import SystemClock
 from collegium.system.retry import call_with_retry
@@ -18,7 +19,6 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Approval, Revocation, Rotation
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.protocol.terms import Terms
-from contracts.protocol.views import calldata
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
@@ -221,7 +221,7 @@ class Member:
         if isinstance(self.relayer, HttpHub):
             self.relayer.hand_in(message, signature)
             return
-        data = calldata(contract, function, message, signature)
+        data = encode_function(contract, function, message, signature)
         try:
             transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
         except ContractRevertError as error:

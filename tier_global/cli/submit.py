@@ -2,10 +2,11 @@
 
 from dataclasses import dataclass
 
+from collegium.chain.bindings import encode_function
 from collegium.chain.errors import ContractRevertError
 from contracts.protocol.messages import Attestation, Commit, Opening, Proposal, Reveal
 from contracts.protocol.phase import Phase
-from contracts.protocol.views import RoundView, calldata
+from contracts.protocol.views import RoundView
 from tier_global.cli.transaction import transact
 from tier_global.errors import NodeRefusalError
 from tier_global.keys import SigningKey
@@ -43,7 +44,7 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     signature = (
         [] if isinstance(message, Opening | Reveal) else [build_signer(config, deployment).sign(message)]
     )
-    data = calldata("Rounds", _FUNCTION[type(message)], message, *signature)
+    data = encode_function("Rounds", _FUNCTION[type(message)], message, *signature)
     kind = type(message).__name__.lower()
     try:
         transaction = transact(chain.rpc, deployment.chain_id, deployment.rounds, data, payer)

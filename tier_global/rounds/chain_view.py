@@ -4,20 +4,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol, TypeVar
 
-from eth_abi.abi import encode
-from eth_utils.crypto import keccak
-
+from collegium.chain.bindings import ContractReader, LogDecoder, encode_topics
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.chain.logs import Log, iter_log_ranges
-from collegium.chain.values import parse_bytes, parse_quantity
+from collegium.chain.values import parse_quantity
 from contracts.protocol.abi import ContractName
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView, Views
+from contracts.protocol.events import Approved, InvalidLogError
+from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
-_APPROVED = "0x" + keccak(text="Approved(uint64,address,bytes32,uint256,uint64,bytes)").hex()
 _ALL_BLOCKS = 1 << 40
 """A node's own endpoint gives one node's approvals of all time at once."""
 
@@ -47,7 +45,7 @@ class JsonRpcChainView:
     def __init__(self, rpc_url: str, deployment: Deployment, retry_timeout_s: float = 0.0) -> None:
         self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self._deployment = deployment
-        self._views = Views(deployment, self.rpc.call)
+        self._views = ContractReader(self.rpc, deployment.addresses)
 
     def round(self, task: int, round_number: int) -> RoundView:
         return self.read(RoundView, "Lens", "roundOf", task, round_number)
@@ -63,11 +61,7 @@ class JsonRpcChainView:
                 raise
 
     def approved_policy_digest(self, task: int, node: str) -> str:
-        topics = [
-            _APPROVED,
-            "0x" + encode(["uint64"], [task]).hex(),
-            "0x" + encode(["address"], [node]).hex(),
-        ]
+        topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)
             for _, logs in iter_log_ranges(
@@ -75,8 +69,10 @@ class JsonRpcChainView:
             ):
                 if logs:
                     # By the order of the chain: an endpoint may give them in any.
-                    data = str(max(logs, key=_position).get("data"))
-                    return "0x" + parse_bytes(data[:66], "policy in a log", length=32).hex()
+                    event = LogDecoder({"Tasks": self._deployment.tasks}).decode(max(logs, key=_position))
+                    if not isinstance(event, Approved):
+                        raise ChainError("the RPC endpoint returned a log that was not requested")
+                    return event.policy_digest
         raise NodeRefusalError("not_approved", f"the chain holds no approval of task {task} by {node}")
 
     def node(self, address: str) -> NodeView:
@@ -97,7 +93,7 @@ def translate_chain_errors() -> Iterator[None]:
     """In the block, what goes wrong with the chain is ChainUnavailableError."""
     try:
         yield
-    except (ChainError, InvalidViewError) as error:
+    except (ChainError, InvalidLogError, InvalidViewError) as error:
         raise ChainUnavailableError(str(error)) from error
 
 

@@ -9,6 +9,7 @@ from sqlalchemy import CursorResult, Row, String, bindparam, delete, func, inser
 from sqlalchemy import cast as as_type
 from sqlalchemy.exc import IntegrityError
 
+from collegium.chain.transactions import Fees, SignedTransaction
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import (
     IN_FLIGHT,
@@ -20,7 +21,7 @@ from orchestrator.chain.outbox.rules import (
     reset_to_queued,
 )
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
-from orchestrator.chain.ports import Call, Fees, SignedTransaction
+from orchestrator.chain.ports import Call
 from orchestrator.common.errors import Conflict
 from orchestrator.database import Repository
 

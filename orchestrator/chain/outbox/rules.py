@@ -17,18 +17,11 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
+from collegium.chain.transactions import FeeEstimate, Fees, SignedTransaction
 from collegium.system.waits import has_elapsed
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain import ports as chain
-from orchestrator.chain.ports import (
-    CALLS,
-    Call,
-    FeeEstimate,
-    Fees,
-    NodeMessageCall,
-    RoundMessageCall,
-    SignedTransaction,
-)
+from orchestrator.chain.ports import CALLS, Call, NodeMessageCall, RoundMessageCall
 
 UNSENT = frozenset({IntentStatus.SIGNED, IntentStatus.REORGED})
 """Signed, and still to be broadcast."""

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import cast
 
+from collegium.chain.errors import NonceUsedError
+from collegium.chain.transactions import Fees, SignedTransaction
 from collegium.system.waits import has_elapsed
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import describe_intents, log_context
@@ -27,13 +29,10 @@ from orchestrator.chain.ports import (
     ChainError,
     ChainReader,
     ContractRevertError,
-    Fees,
-    NonceUsedError,
     OutboxRules,
     Receipt,
     RoundMessageCall,
     SignedBatch,
-    SignedTransaction,
     TransactionLane,
 )
 from orchestrator.chain.projection.queries import ProjectionRepository

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 
+from collegium.chain.bindings import ContractReader, encode_function
 from collegium.chain.client import Rpc
 from collegium.chain.sender import TransactionSender
+from collegium.chain.transactions import CallData
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile, InvalidGovernanceActionError
-from contracts.protocol.views import Views, calldata
 from orchestrator.chain import ports as chain
-from orchestrator.chain.calls import CallData, encode_call, encode_deployment_call
+from orchestrator.chain.calls import encode_call, encode_deployment_call
 from orchestrator.chain.projection.state import CouncilState
 from orchestrator.governance.council.rules import with_quorum
 
@@ -19,7 +20,7 @@ class Payer(TransactionSender):
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
         super().__init__(Rpc(rpc_url, deployment.chain_id), deployment.chain_id, private_key)
         self._deployment = deployment
-        self.views = Views(deployment, self._rpc.call)
+        self.views = ContractReader(self._rpc, deployment.addresses)
 
     def send(self, call: chain.Call) -> str:
         """Make a call; its transaction's hash."""
@@ -74,8 +75,10 @@ class Payer(TransactionSender):
     def _pay_in(self, amount: int, payment: CallData) -> None:
         """Let the treasury take the amount, and have it do so. The test token's ABI is any ERC-20's."""
         token = self.views.read(str, "Treasury", "token")
-        allowed = self._rpc.call(token, calldata("TestToken", "allowance", self.sender, payment.to))
+        allowed = ContractReader(self._rpc, {"TestToken": token}).read(
+            int, "TestToken", "allowance", self.sender, payment.to
+        )
         # Some tokens change an allowance only from zero.
-        for each in (0, amount) if any(allowed) else (amount,):
-            self.transact(CallData(token, "0x" + calldata("TestToken", "approve", payment.to, each).hex()))
+        for each in (0, amount) if allowed else (amount,):
+            self.transact(CallData(token, encode_function("TestToken", "approve", payment.to, each)))
         self.transact(payment)

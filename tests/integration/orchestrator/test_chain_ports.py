@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from collegium.chain.errors import NonceUsedError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import (
     ActionExecuted,
@@ -42,7 +43,6 @@ from orchestrator.chain.ports import (
     ContractRevertError,
     ExecuteAction,
     IndexedEvent,
-    NonceUsedError,
     Refund,
     RelayApproval,
     RelayReveal,

@@ -3,8 +3,9 @@
 import pytest
 
 from contracts.protocol.codec import abi_encode
-from contracts.protocol.views import MAX_VIEW_RESULT_BYTES, InvalidViewError, NodeView, Views
+from contracts.protocol.views import MAX_VIEW_RESULT_BYTES, InvalidViewError, NodeView
 from tests.support.protocol_examples import DEPLOYMENT, address
+from tests.support.views import Views
 
 NODE = "0x5FC8d32690cc91D4c39d9d3abcBD16989F875707"
 ANSWER = abi_encode(["address", "address", "uint64", "bool", "uint64"], [NODE, address(2), 3, True, 4])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.support.paths import REPOSITORY
 
-PACKAGES = ("contracts", "tier_local", "tier_global", "orchestrator", "deploy")
+PACKAGES = ("contracts", "collegium", "tier_local", "tier_global", "orchestrator", "deploy")
 NOT_NEEDED = ("torch", "web3", "sqlalchemy", "fastapi", "flwr", "nvflare")
 
 

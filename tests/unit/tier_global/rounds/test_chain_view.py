@@ -31,8 +31,17 @@ DEPLOYMENT = Deployment(
 OLD, NEW = "0x" + "aa" * 32, "0x" + "bb" * 32
 
 
-def log(block: int, index: int, data: str) -> dict[str, str]:
-    return {"address": ADDRESS, "blockNumber": hex(block), "logIndex": hex(index), "data": data + "00" * 31}
+def log(block: int, index: int, policy: str) -> dict[str, Any]:
+    topic = keccak(text="Approved(uint64,address,bytes32,uint256,uint64,bytes)")
+    topics = [topic, encode(["uint64"], [3]), encode(["address"], [ADDRESS])]
+    data = encode(["bytes32", "uint256", "uint64", "bytes"], [bytes.fromhex(policy[2:]), 0, 0, b""])
+    return {
+        "address": ADDRESS,
+        "blockNumber": hex(block),
+        "logIndex": hex(index),
+        "topics": ["0x" + each.hex() for each in topics],
+        "data": "0x" + data.hex(),
+    }
 
 
 def view_of(
@@ -121,7 +130,16 @@ def test_without_an_approval_there_is_no_policy() -> None:
 
 
 @pytest.mark.parametrize(
-    "result", [None, {}, "0x", [{}], [log(9, 0, "0x")], [log(9, 0, NEW) | {"blockNumber": "nine"}], [3]]
+    "result",
+    [
+        None,
+        {},
+        "0x",
+        [{}],
+        [log(9, 0, NEW) | {"data": "0x"}],
+        [log(9, 0, NEW) | {"blockNumber": "nine"}],
+        [3],
+    ],
 )
 def test_an_answer_that_is_none_is_said_so(result: object) -> None:
     with pytest.raises((ChainUnavailableError, NodeRefusalError)):

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from collegium.chain.transactions import FeeEstimate, Fees
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.rules import Intent, replacement_fees
 from orchestrator.chain.outbox.service import OutboxProcessor
-from orchestrator.chain.ports import FeeEstimate, Fees
 from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import LaneDouble
 from tests.support.outbox_rig import (

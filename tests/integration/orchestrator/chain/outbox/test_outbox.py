@@ -6,20 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from collegium.chain.errors import NonceUsedError
+from collegium.chain.transactions import SignedTransaction
 from contracts.api.ledger import IntentStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved, TaskCreated, TaskPauseChanged
 from contracts.protocol.governance_actions import Admit, Pause
 from contracts.protocol.messages import Approval
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.chain.ports import (
-    AnchorEpoch,
-    ChainError,
-    ExecuteAction,
-    NonceUsedError,
-    RelayApproval,
-    SignedTransaction,
-)
+from orchestrator.chain.ports import AnchorEpoch, ChainError, ExecuteAction, RelayApproval
 from orchestrator.common.errors import Conflict
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases, open_test_database

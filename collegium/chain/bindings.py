@@ -1,0 +1,191 @@
+"""Typed access to the contracts through web3's contract objects: views, calldata and events.
+
+Hub and nodes use this module. The verifier has an independent reader that does not need web3.
+"""
+
+from collections.abc import Mapping
+from functools import cache
+from typing import Any, Literal, TypeVar
+
+from eth_abi.exceptions import EncodingError
+from eth_utils.address import to_checksum_address
+
+from collegium.chain.client import Rpc
+from collegium.chain.logs import Log, parse_log
+from collegium.chain.safe_web3 import BadFunctionCallOutput, Contract, Web3Exception, open_web3
+from contracts.protocol import abi
+from contracts.protocol.abi import ContractName
+from contracts.protocol.codec import DECODING_ERRORS, from_abi_value, to_abi_value
+from contracts.protocol.events import EVENTS, Event, InvalidLogError
+from contracts.protocol.views import InvalidViewError, NodeView, RoundView, TaskView
+from contracts.sanitize import sanitize_excerpt
+
+_T = TypeVar("_T")
+_LOG_POSITION_FIELDS = ("logIndex", "transactionIndex", "transactionHash", "blockHash", "blockNumber")
+"""web3 requires these keys in a log and only copies them. Callers validate the ones they use."""
+
+
+class ContractReader:
+    """Calls the contracts' view functions. Creating it does no network I/O.
+
+    Every method may raise ``ChainError``, ``ContractRevertError`` or ``InvalidViewError``.
+
+    Args:
+        rpc: The connection to the chain.
+        addresses: The address of each contract, usually ``Deployment.addresses``.
+        block: The block whose state is read.
+    """
+
+    def __init__(
+        self, rpc: Rpc, addresses: Mapping[ContractName, str], block: Literal["latest", "pending"] = "latest"
+    ) -> None:
+        self._web3 = open_web3(rpc)
+        self._addresses = addresses
+        self._block = block
+        self._contracts: dict[ContractName, Contract] = {}
+
+    def task(self, task: int) -> TaskView:
+        """Return a task. The call reverts with ``TaskUnknown`` if it does not exist."""
+        return self.read(TaskView, "Lens", "taskOf", task)
+
+    def round(self, task: int, round_number: int) -> RoundView:
+        """Return a round. Its phase is ``NONE`` if it was never requested."""
+        return self.read(RoundView, "Lens", "roundOf", task, round_number)
+
+    def node(self, node: str) -> NodeView:
+        """Return the registry's entry for a node address."""
+        return self.read(NodeView, "Registry", "nodeOf", node)
+
+    def read(
+        self, kind: type[_T], contract: ContractName, function: str, *arguments: object, gas: int = 0
+    ) -> _T:
+        """Call any view function, for example ``read(int, "Rounds", "pointsOf", task, group)``.
+
+        Args:
+            kind: The result type: a dataclass that mirrors the struct, a number, a string or a tuple.
+            contract: The contract to call.
+            function: The function's Solidity name.
+            *arguments: Its arguments, as for ``encode_function``.
+            gas: The call's gas limit, or 0 for the endpoint's default.
+        """
+        try:
+            call = self._bind(contract).functions[function](*to_abi_value(arguments))
+            values = call.call({"gas": gas} if gas else {}, block_identifier=self._block)
+            result: _T = from_abi_value(kind, _to_tuples(values))
+        except InvalidViewError:
+            raise
+        except (BadFunctionCallOutput, *DECODING_ERRORS) as error:
+            reason = sanitize_excerpt(str(error.__cause__ or error))
+            raise InvalidViewError(
+                f"the result of {contract}.{function} cannot be decoded: {reason}"
+            ) from error
+        return result
+
+    def _bind(self, name: ContractName) -> Contract:
+        """Return the contract object, built on first use because that is slow."""
+        if name not in self._contracts:
+            if name not in self._addresses:
+                raise InvalidViewError(f"this deployment has no {name}")
+            address = to_checksum_address(self._addresses[name])
+            self._contracts[name] = self._web3.eth.contract(address, abi=list(abi.load(name).abi))
+        return self._contracts[name]
+
+
+class LogDecoder:
+    """Decodes JSON-RPC logs into the dataclasses of ``contracts.protocol.events``.
+
+    Args:
+        addresses: The address of each contract, usually ``Deployment.addresses``.
+    """
+
+    def __init__(self, addresses: Mapping[ContractName, str]) -> None:
+        self._names = {address.lower(): name for name, address in addresses.items() if name in EVENTS}
+
+    def decode(self, log: Log, only: type[Event] | None = None) -> Event | None:
+        """Return the event in a log, or None if it is not a protocol event or not of the type ``only``.
+
+        Raises:
+            InvalidLogError: The log does not have the shape of the event that its topic names.
+            ChainError: Its topics or data are not hex strings.
+        """
+        topics, data = parse_log(log)
+        name = self._names.get(log["address"].lower())
+        kind = _event_types(name).get(topics[0]) if name and topics else None
+        if name is None or kind is None or only not in (None, kind):
+            return None
+        event = _load_contract(name).events[kind.__name__]
+        entry: Any = dict.fromkeys(_LOG_POSITION_FIELDS) | log | {"topics": topics, "data": data}
+        try:
+            values = event.process_log(entry)["args"]
+            result: Event = from_abi_value(
+                kind, _to_tuples([values[each["name"]] for each in event.abi["inputs"]])
+            )
+        except (Web3Exception, *DECODING_ERRORS) as error:
+            raise InvalidLogError(
+                f"a log is not a valid {kind.__name__} event: {sanitize_excerpt(str(error))}"
+            ) from error
+        return result
+
+
+def encode_function(contract: ContractName, function: str, *arguments: object) -> str:
+    """Return the calldata of a function call as a 0x-prefixed hex string.
+
+    Args:
+        contract: The contract that declares the function.
+        function: The function's Solidity name.
+        *arguments: Its arguments. Addresses and bytes are hex strings; a pydantic model stands for a struct.
+
+    Raises:
+        ValueError: The arguments do not match the function's parameters.
+    """
+    try:
+        return _load_contract(contract).encode_abi(function, to_abi_value(arguments))
+    except (Web3Exception, EncodingError) as error:
+        raise ValueError(f"{contract}.{function} takes other types or ranges") from error
+
+
+def encode_deployment(contract: ContractName, *arguments: object, **libraries: str) -> str:
+    """Return the data of the transaction that creates a contract.
+
+    Args:
+        contract: The contract to create.
+        *arguments: The constructor's arguments, as for ``encode_function``.
+        **libraries: The address of each library that the contract links to.
+    """
+    artifact = abi.load(contract).link(libraries)
+    factory = open_web3(None).eth.contract(abi=list(artifact.abi), bytecode=artifact.bytecode)
+    data: str = factory.constructor(*to_abi_value(arguments)).data_in_transaction
+    return data
+
+
+def encode_topics(contract: ContractName, event: str, **indexed: object) -> list[object]:
+    """Return the ``topics`` filter of ``eth_getLogs`` for an event.
+
+    Args:
+        contract: The contract that emits the event.
+        event: The event's Solidity name.
+        **indexed: The required values of indexed parameters, by their Solidity names.
+    """
+    builder = _load_contract(contract).events[event].build_filter()
+    for name, value in indexed.items():
+        builder.args[name].match_single(value)
+    return list(builder.topics)
+
+
+@cache
+def _load_contract(name: ContractName) -> type[Contract]:
+    """Return a contract object without address or connection, for encoding and decoding."""
+    return open_web3(None).eth.contract(abi=list(abi.load(name).abi))
+
+
+@cache
+def _event_types(name: ContractName) -> Mapping[bytes, type[Event]]:
+    events = _load_contract(name).events
+    return {bytes.fromhex(events[kind.__name__].topic[2:]): kind for kind in EVENTS[name]}
+
+
+def _to_tuples(value: object) -> object:
+    """Convert web3's lists and named structs to nested tuples."""
+    if isinstance(value, dict):
+        value = list(value.values())
+    return tuple(map(_to_tuples, value)) if isinstance(value, list | tuple) else value
