@@ -1,13 +1,13 @@
 """What setting up any machine needs of its system: users, a lock on a folder, and systemd's units."""
 
-import fcntl
 import os
 import pwd
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from collegium.system.files import locked_folder
 from collegium.system.privileges import Account
 from contracts.errors import ProtocolError
 
@@ -88,15 +88,14 @@ def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
 @contextmanager
 def lock_setup_folder(folder: Path) -> Iterator[None]:
     """Keep a second command from changing a machine's folder meanwhile. Raises SystemSetupError."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
+    with ExitStack() as stack:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            stack.enter_context(locked_folder(folder, blocking=False))
         except BlockingIOError:
-            raise SystemSetupError(f"another command is at work in {folder}: wait for its end") from None
+            raise SystemSetupError(
+                f"another command is running in {folder}: wait until it finishes"
+            ) from None
         yield
-    finally:
-        os.close(descriptor)
 
 
 def render_service_unit(

@@ -12,11 +12,11 @@ from urllib.parse import quote, unquote, urlsplit
 from pydantic import Field, ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
+from collegium.system.files import PrivateFileError, read_private
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.settings_file import read_values
 from contracts.protocol.deployment import Deployment
 from orchestrator.chain.ports import OutboxRules
-from orchestrator.common.private_files import PrivateFileError, read_private
 from orchestrator.common.settings_file import settings_file
 from orchestrator.identity.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, NODE_GAS_DAILY, AppOptions

@@ -1,10 +1,9 @@
 """A node's signing key: one line of 0x and 64 hex digits in a file that only its owner can read."""
 
-import os
 from pathlib import Path
 
 from collegium.chain import key_file
-from collegium.system.files import atomic_write, partial_path
+from collegium.system.files import write_private
 from contracts.protocol.signatures import derive_address, new_private_key
 from tier_global.errors import UnsafeKeyFileError
 
@@ -62,18 +61,8 @@ def create_key(path: Path) -> SigningKey:
         UnsafeKeyFileError: the file exists already.
     """
     key = SigningKey(new_private_key())
-    beside = partial_path(path)
     try:
-        write_private(beside, key.reveal())
-        # Not a rename, which would overwrite; and no file is ever there without its key.
-        os.link(beside, path)
+        write_private(path, key.reveal(), overwrite=False)
     except FileExistsError as error:
         raise UnsafeKeyFileError(f"{path} exists already; a key is never overwritten") from error
-    finally:
-        beside.unlink(missing_ok=True)
     return key
-
-
-def write_private(path: Path, text: str) -> None:
-    """One line in a file that only its owner can read, in place of what was there. Raises OSError."""
-    atomic_write(path, f"{text}\n".encode(), is_private=True)

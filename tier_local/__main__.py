@@ -1,9 +1,10 @@
 """``python -m tier_local``."""
 
 import argparse
+import signal
 import sys
 
-from collegium.system.processes import ParentExitedError, follow_parent
+from collegium.system.processes import ParentExitedError, die_with_parent
 
 
 def _follow_parent() -> None:
@@ -13,7 +14,7 @@ def _follow_parent() -> None:
     if parent is None:
         return
     try:
-        follow_parent(parent)
+        die_with_parent(parent, signal.SIGKILL)
     except ParentExitedError as gone:
         sys.exit(f"error: {gone}")
 

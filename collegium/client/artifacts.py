@@ -1,6 +1,5 @@
 """Artifacts to and from the hub; what breaks off goes on where it stopped."""
 
-import fcntl
 import hashlib
 import os
 from collections.abc import Callable, Iterator
@@ -12,6 +11,7 @@ from tenacity import RetryCallState, Retrying, retry_if_exception_type
 
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.session import MAX_ATTEMPTS, Session
+from collegium.system.files import wait_for_lock
 from collegium.system.privileges import require_root_only
 from collegium.system.retry import build_retrying
 from contracts.digests import format_digest
@@ -61,7 +61,7 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
     with open(part, "a+b", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o666)) as written:
         require_root_only(part)
         # Another process may be at the same file, and have moved it when this one has its turn.
-        fcntl.flock(written, fcntl.LOCK_EX)
+        wait_for_lock(written)
         if not _is_still_at(written, part):
             return download(session, digest, file, max_bytes)
         written.seek(0)

@@ -3,6 +3,8 @@
 import time
 from typing import Protocol
 
+_MAX_BACKWARD_STEP_S = 60
+
 
 class Clock(Protocol):
     """Tells the time and passes it."""
@@ -28,3 +30,17 @@ class SystemClock:
 
     def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
+
+
+def has_elapsed(wait_s: float, started_unix_s: float, now_unix_s: float) -> bool:
+    """Return whether a wait that is measured by the wall clock is over.
+
+    It also counts as over if the clock was set back by more than a minute, so that nobody waits for the clock
+    to catch up.
+
+    Args:
+        wait_s: The length of the wait.
+        started_unix_s: When it began.
+        now_unix_s: The current time.
+    """
+    return not -_MAX_BACKWARD_STEP_S <= now_unix_s - started_unix_s < wait_s

@@ -1,41 +1,162 @@
-"""Files that are whole or absent, wherever a process is killed: written beside, then renamed."""
+"""Atomic writes, private (mode 0600) files and advisory file locks.
 
+An atomic write goes to a temporary file in the same folder, which is then renamed, so a killed process never
+leaves a truncated file. Locks use ``flock(2)``; the kernel releases them when their holder dies. They apply
+to a descriptor that the caller opens, because callers lock folders and data files, and choose the flags
+(``O_NOFOLLOW``, no truncation).
+"""
+
+import fcntl
 import os
 import secrets
+import stat
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO
+from typing import IO, Any, BinaryIO
+
+from collegium.system.text_file import decode_text
 
 PARTIAL_PREFIX = ".partial-"
-"""How the name of a file begins that a killed process may have left."""
+"""Name prefix of temporary files; a killed writer may leave one behind."""
+_MAX_PRIVATE_BYTES = 1 << 16
+
+
+class PrivateFileError(Exception):
+    """A secret's file is unreadable, empty, or accessible to other users."""
 
 
 @contextmanager
-def atomic_writer(path: Path, *, is_private: bool = False) -> Iterator[BinaryIO]:
-    """A file to write into, which is at ``path`` when the block ends without an error.
+def atomic_writer(path: Path, *, is_private: bool = False, overwrite: bool = True) -> Iterator[BinaryIO]:
+    """Yield a temporary file that becomes ``path`` if the block succeeds.
 
-    Readers see the old content or the new, never a part. The data reach the disk before the name does. Only
-    its owner can read a private file.
+    Readers see the old content or the new, never a part. The data is synced to disk before the rename.
+
+    Args:
+        path: The destination; its folder must exist.
+        is_private: Create the file with mode 0600.
+        overwrite: Replace an existing file.
+
+    Raises:
+        FileExistsError: ``path`` exists and ``overwrite`` is false.
+        OSError: The file cannot be written.
     """
-    beside = partial_path(path)
+    temporary = partial_path(path)
     try:
-        descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_private else 0o666)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_private else 0o666)
         with os.fdopen(descriptor, "wb") as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
-        beside.replace(path)
+        if overwrite:
+            temporary.replace(path)
+        else:
+            # Unlike a rename, a hard link fails if the name is taken.
+            os.link(temporary, path)
     finally:
-        beside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 def atomic_write(path: Path, data: bytes | memoryview, *, is_private: bool = False) -> None:
-    """Put ``data`` at ``path`` in one step, as ``atomic_writer`` does. Raises OSError."""
+    """Create or replace a file atomically (see ``atomic_writer``).
+
+    Args:
+        path: The destination; its folder must exist.
+        data: The new content.
+        is_private: Create the file with mode 0600.
+
+    Raises:
+        OSError: The file cannot be written.
+    """
     with atomic_writer(path, is_private=is_private) as file:
         file.write(data)
 
 
 def partial_path(path: Path) -> Path:
-    """A new name in the same folder, for a file that is not whole yet."""
+    """Return a random temporary path in the same folder as ``path``."""
     return path.with_name(f"{PARTIAL_PREFIX}{secrets.token_hex(8)}")
+
+
+def sync_folder(folder: Path) -> None:
+    """Flush a folder's entries to disk, so that a new or renamed file survives a power failure."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def write_private(path: Path, text: str, *, overwrite: bool = True) -> None:
+    """Write a one-line secret atomically to a file with mode 0600.
+
+    Args:
+        path: The destination; its folder must exist.
+        text: The secret, without a trailing newline.
+        overwrite: Replace an existing file.
+
+    Raises:
+        FileExistsError: ``path`` exists and ``overwrite`` is false.
+        OSError: The file cannot be written.
+    """
+    with atomic_writer(path, is_private=True, overwrite=overwrite) as file:
+        file.write(f"{text}\n".encode())
+
+
+def read_private(path: Path) -> str:
+    """Return the secret in a file that only its owner can access, without surrounding whitespace.
+
+    Raises:
+        PrivateFileError: The file is unreadable, accessible to other users, empty, or not text.
+    """
+    try:
+        with path.open("rb") as file:
+            mode = os.fstat(file.fileno()).st_mode
+            text = decode_text(file.read(_MAX_PRIVATE_BYTES)).strip()
+    except OSError as error:
+        raise PrivateFileError(f"{path} cannot be read: {error.strerror}") from error
+    if mode & (stat.S_IRWXG | stat.S_IRWXO):
+        raise PrivateFileError(f"{path} can be read by others: run chmod 600 on it")
+    if not text:
+        raise PrivateFileError(f"{path} is empty")
+    return text
+
+
+def wait_for_lock(file: IO[Any] | int) -> None:
+    """Block until an open file or descriptor is locked exclusively. Closing it releases the lock."""
+    fcntl.flock(file, fcntl.LOCK_EX)
+
+
+def try_lock(file: IO[Any] | int, *, shared: bool = False) -> bool:
+    """Lock an open file or descriptor without waiting. Closing it releases the lock.
+
+    Args:
+        file: The file or descriptor.
+        shared: Take a shared lock instead of an exclusive one.
+
+    Returns:
+        False if a conflicting lock is held.
+    """
+    try:
+        fcntl.flock(file, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+@contextmanager
+def locked_folder(folder: Path, *, blocking: bool = True) -> Iterator[None]:
+    """Hold an exclusive lock on a folder within the block.
+
+    Args:
+        folder: An existing folder; no lock file is created in it.
+        blocking: Wait for the lock.
+
+    Raises:
+        BlockingIOError: The folder is locked and ``blocking`` is false.
+    """
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX if blocking else fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    finally:
+        os.close(descriptor)

@@ -1,34 +1,33 @@
-"""Process trees that leave no orphan, whatever kills whom.
+"""Orphan prevention: tie a process to its parent, and a tree of processes to its supervisor.
 
-A tree is everything that a supervisor starts, directly or not. Its processes are found by a mark in
-their environment and not by parenthood, because daemons start sessions of their own and orphans get
-other parents. Beside the supervisor runs a guardian, a small process of this module, that holds one end
-of a pipe: when the supervisor dies, however it dies, the pipe closes, and the guardian ends the tree
-and removes its scratch folder. A tree may stand inside another: marks add up, and whoever ends the
-outer tree ends the inner one, its supervisor and its guardian included.
+``die_with_parent`` makes the kernel signal a process when its parent dies.
 
-Linux only (/proc and pidfd). Not covered: a process that overwrites its own environment block, and
-both supervisor and guardian killed in the same moment by someone who spares the rest.
+A ``ProcessTree`` is everything that a supervisor starts, directly or not. Members are found by a mark in their
+environment, not by ancestry, because daemons start new sessions and orphans are reparented. A watchdog
+process holds one end of a pipe to the supervisor. When the supervisor dies, the pipe closes, and the watchdog
+kills the tree and removes its scratch folder. Trees nest: killing the outer tree also kills the inner one,
+with its supervisor and watchdog.
 
-Usage:
+Linux only (/proc, pidfd, prctl). Not covered: a process that overwrites its environment block, and killing
+both supervisor and watchdog at once. The watchdog runs this file as a script, so it imports only the standard
+library.
 
-    with ProcessTree.guard(exit_with_parent=parent_pid) as tree:
+Example:
+    with ProcessTree.create(exit_with_parent=parent_pid) as tree:
         daemon = tree.start(["some", "daemon"])
-        …
-    # here nothing of the tree lives
+    # No process of the tree is alive here.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import ctypes
 import os
-import select
 import shutil
 import signal
 import subprocess
 import sys
-import threading
 import time
 import uuid
 from collections.abc import Mapping, Sequence
@@ -37,86 +36,111 @@ from types import TracebackType
 from typing import Any, Self
 
 MARK_VARIABLE = "COLLEGIUM_PROCESS_TREES"
-"""Environment variable: the identities of all trees that a process belongs to, joined by colons."""
+"""Environment variable with the identities of all trees that a process belongs to, joined by colons."""
 
 _PROC = Path("/proc")
+_PR_SET_PDEATHSIG = 1
 _POLL_SECONDS = 0.02
 _EXEC_SECONDS = 1.0
-"""How long a process may take to become another program; on a busy machine it waits for the disk."""
+"""How long an ``exec`` may take; on a busy machine it waits for the disk."""
 _EXEC_POLL_SECONDS = 0.001
 _KILL_SECONDS = 10.0
-"""How long killed processes may take to vanish before that is an error."""
+"""How long processes may outlive SIGKILL before that is an error."""
 
 
 class ProcessesSurvivedError(RuntimeError):
-    """Processes of a tree are still there after they were killed."""
+    """Processes of a tree are still alive after SIGKILL."""
 
 
-class ParentExitedError(RuntimeError):
-    """The process that was to be followed into its death has died already."""
+class ParentExitedError(ProcessLookupError):
+    """The expected parent process has already exited."""
+
+
+def die_with_parent(parent: int, signal_number: int = signal.SIGTERM) -> None:
+    """Make the kernel signal this process when its parent dies (``PR_SET_PDEATHSIG``, prctl(2)).
+
+    Call it again after changing the user, which cancels it. The parent must start this process from a thread
+    that outlives it, because the kernel watches that thread.
+
+    Args:
+        parent: The expected parent's pid.
+        signal_number: The signal to receive.
+
+    Raises:
+        ParentExitedError: ``parent`` is not, or no longer, the parent.
+        OSError: The kernel does not support it.
+    """
+    if os.getppid() == parent and ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal_number):
+        raise OSError(ctypes.get_errno(), "prctl")
+    # Check after arming the signal: the parent may have died just before.
+    if os.getppid() != parent:
+        raise ParentExitedError(f"the parent process {parent} has already exited")
 
 
 class ProcessTree:
-    """Everything that carries one mark; made by ``guard``, ended by ``stop`` or by leaving a ``with``."""
+    """All processes that carry one mark. Use ``create``; ``stop`` or leaving the ``with`` block kills them.
 
-    def __init__(self, identity: str, guardian: subprocess.Popen[bytes], lifeline: int) -> None:
-        """Use ``guard``. ``lifeline`` is the pipe's write end: the guardian acts when it closes."""
+    Args:
+        identity: The mark.
+        watchdog: The process that kills the tree if the supervisor dies.
+        lifeline: Write end of the pipe to the watchdog.
+        grace_seconds: Time between SIGTERM and SIGKILL.
+    """
+
+    def __init__(
+        self, identity: str, watchdog: subprocess.Popen[bytes], lifeline: int, grace_seconds: float
+    ) -> None:
         self.identity = identity
-        self._guardian = guardian
+        self._watchdog = watchdog
         self._lifeline = lifeline
-        self._grace_seconds = 0.0
+        self._grace_seconds = grace_seconds
 
     @classmethod
-    def guard(
+    def create(
         cls,
         *,
         grace_seconds: float = 0.0,
         exit_with_parent: int | None = None,
         scratch_folder: Path | None = None,
     ) -> Self:
-        """A new tree with its guardian; the calling process is the supervisor.
+        """Create an empty tree and start its watchdog. The calling process is the supervisor.
 
         Args:
-            grace_seconds: between SIGTERM and SIGKILL when the tree ends; 0 kills at once.
-            exit_with_parent: id of the process that started the supervisor; when it dies, the guardian
-                ends the tree and kills the supervisor.
-            scratch_folder: removed with the tree when the supervisor did not end it itself.
+            grace_seconds: Time between SIGTERM and SIGKILL when the tree is stopped; 0 kills at once.
+            exit_with_parent: The pid of the supervisor's parent. When it dies, the supervisor is killed, and
+                with it the tree.
+            scratch_folder: Removed by the watchdog if the supervisor dies without stopping the tree.
 
         Raises:
-            ParentExitedError: the parent has died already; nothing was started.
+            ParentExitedError: The parent has already exited; nothing was started.
         """
+        if exit_with_parent is not None:
+            die_with_parent(exit_with_parent, signal.SIGKILL)
         identity = uuid.uuid4().hex
         watched, lifeline = os.pipe()
         command = [sys.executable, "-I", __file__, "--tree", identity, "--lifeline", str(watched)]
-        command += ["--grace-seconds", str(grace_seconds), "--supervisor", str(os.getpid())]
+        command += ["--grace-seconds", str(grace_seconds)]
         if scratch_folder is not None:
             command += ["--scratch-folder", str(scratch_folder)]
-        inherited = [watched]
         try:
-            if exit_with_parent is not None:
-                inherited.append(_open_parent(exit_with_parent))
-                command += ["--parent", str(inherited[-1])]
-            # In a session of its own: Ctrl-C in a terminal reaches the supervisor, and not the guardian.
-            guardian = subprocess.Popen(
-                command, pass_fds=inherited, stdin=subprocess.DEVNULL, start_new_session=True
+            # A new session keeps Ctrl-C away from the watchdog.
+            watchdog = subprocess.Popen(
+                command, pass_fds=[watched], stdin=subprocess.DEVNULL, start_new_session=True
             )
         except BaseException:
             os.close(lifeline)
             raise
         finally:
-            for descriptor in inherited:
-                os.close(descriptor)
-        tree = cls(identity, guardian, lifeline)
-        tree._grace_seconds = grace_seconds
-        return tree
+            os.close(watched)
+        return cls(identity, watchdog, lifeline, grace_seconds)
 
     @property
-    def guarded(self) -> bool:
-        """Whether the guardian lives; a supervisor that finds it dead should end the tree and itself."""
-        return self._guardian.poll() is None
+    def has_watchdog(self) -> bool:
+        """Whether the watchdog is alive. If not, the supervisor should stop the tree and exit."""
+        return self._watchdog.poll() is None
 
     def environment(self, base: Mapping[str, str] | None = None) -> dict[str, str]:
-        """``base`` (this process's environment by default) with the tree's mark added."""
+        """Return a copy of ``base`` (default: this process's environment) with the tree's mark added."""
         environment = dict(os.environ if base is None else base)
         marks = [mark for mark in environment.get(MARK_VARIABLE, "").split(":") if mark]
         if self.identity not in marks:
@@ -125,31 +149,37 @@ class ProcessTree:
         return environment
 
     def mark_children(self) -> None:
-        """Put the mark into this process's own environment, for libraries that start processes themselves."""
+        """Add the mark to ``os.environ``, so that processes started by libraries join the tree too."""
         os.environ[MARK_VARIABLE] = self.environment()[MARK_VARIABLE]
 
     def start(
         self, command: Sequence[str], env: Mapping[str, str] | None = None, **popen: Any
     ) -> subprocess.Popen[bytes]:
-        """``subprocess.Popen`` with the tree's mark."""
+        """Start a process in the tree.
+
+        Args:
+            command: The program and its arguments.
+            env: Its environment, to which the mark is added; None inherits this process's.
+            **popen: Passed to ``subprocess.Popen``.
+        """
         return subprocess.Popen(command, env=self.environment(env), **popen)
 
     def members(self) -> list[int]:
-        """Process ids of the tree, without this process; zombies do not count."""
+        """Return the pids in the tree, excluding this process and zombies."""
         return [pid for pid in _marked(self.identity) if pid != os.getpid()]
 
     def stop(self) -> None:
-        """End every process of the tree, then the guardian. Does nothing the second time.
+        """Kill every process of the tree, then the watchdog. Idempotent.
 
         Raises:
-            ProcessesSurvivedError: some outlived SIGKILL by ten seconds.
+            ProcessesSurvivedError: Some outlived SIGKILL by ten seconds.
         """
         if self._lifeline < 0:
             return
-        kill_tree(self.identity, self._grace_seconds, spare=(os.getpid(), self._guardian.pid))
-        # Only now: had this process died on the way, the guardian would have finished the work.
-        self._guardian.kill()
-        self._guardian.wait()
+        kill_tree(self.identity, self._grace_seconds, exclude=(os.getpid(), self._watchdog.pid))
+        # The watchdog goes last, so that it finishes the job if this process dies meanwhile.
+        self._watchdog.kill()
+        self._watchdog.wait()
         os.close(self._lifeline)
         self._lifeline = -1
 
@@ -162,63 +192,55 @@ class ProcessTree:
         self.stop()
 
 
-def follow_parent(pid: int) -> None:
-    """From now on, die with the process ``pid`` that started this one.
-
-    For the first second of a program, while it imports and before it guards a tree: a thread waits for the
-    parent's end and kills this process. Once there is a guardian, it sees that and ends the tree.
-
-    Raises:
-        ParentExitedError: the parent has died already.
-    """
-    parent = _open_parent(pid)
-    threading.Thread(target=_die_with, args=(parent,), name="follow-parent", daemon=True).start()
-
-
 def is_alive(pid: int) -> bool:
-    """Whether a process with this id lives; one that is dead and not yet waited for (a zombie) does not."""
+    """Return whether a process exists and is not a zombie."""
     try:
         status = (_PROC / str(pid) / "stat").read_bytes()
     except OSError:
         return False
-    # pid (name) state …: the name may hold anything, so the state is looked for behind its end.
+    # The format is "pid (name) state ...", and the name may contain any character.
     return status[status.rindex(b")") + 2 :][:1] not in (b"Z", b"X")
 
 
-def kill_tree(identity: str, grace_seconds: float, spare: Sequence[int]) -> None:
-    """SIGTERM to all that carry the mark, SIGKILL to what is left after the grace, until nothing is left.
+def kill_tree(identity: str, grace_seconds: float, exclude: Sequence[int]) -> None:
+    """Send SIGTERM to a tree's processes, then SIGKILL until none is left.
+
+    Args:
+        identity: The tree's mark.
+        grace_seconds: Time between SIGTERM and SIGKILL.
+        exclude: Pids to leave alone.
 
     Raises:
-        ProcessesSurvivedError: some outlived SIGKILL by ten seconds.
+        ProcessesSurvivedError: Some outlived SIGKILL by ten seconds.
     """
     grace_end = time.monotonic() + grace_seconds
-    asked: list[int] = []
-    # In a loop: a process may have been started after the search, or have been unreadable for a moment.
-    while _left(identity, spare) and time.monotonic() < grace_end:
-        asked += _signal_marked(identity, signal.SIGTERM, (*spare, *asked))
+    terminated: list[int] = []
+    # Rescan: a process may have started after the last scan, or been unreadable during it.
+    while _remaining(identity, exclude) and time.monotonic() < grace_end:
+        terminated += _signal_marked(identity, signal.SIGTERM, (*exclude, *terminated))
         time.sleep(_POLL_SECONDS)
-    end = time.monotonic() + _KILL_SECONDS
-    # In a loop: a process that is starting another one may do so between the search and its death.
-    while left := _left(identity, spare):
-        if time.monotonic() > end:
-            raise ProcessesSurvivedError(f"processes {left} outlived SIGKILL")
-        _signal_marked(identity, signal.SIGKILL, spare)
+    deadline = time.monotonic() + _KILL_SECONDS
+    # Rescan: a process may fork between the scan and its death.
+    while remaining := _remaining(identity, exclude):
+        if time.monotonic() > deadline:
+            raise ProcessesSurvivedError(f"processes {remaining} outlived SIGKILL")
+        _signal_marked(identity, signal.SIGKILL, exclude)
         time.sleep(_POLL_SECONDS)
 
 
-def _left(identity: str, spare: Sequence[int]) -> list[int]:
-    return [pid for pid in _marked(identity) if pid not in spare]
+def _remaining(identity: str, exclude: Sequence[int]) -> list[int]:
+    return [pid for pid in _marked(identity) if pid not in exclude]
 
 
-def _signal_marked(identity: str, signal_number: int, spare: Sequence[int]) -> list[int]:
-    """Signal all that carry the mark; their numbers."""
+def _signal_marked(identity: str, signal_number: int, exclude: Sequence[int]) -> list[int]:
+    """Signal every marked process, and return their pids."""
     signalled = []
-    for pid in _left(identity, spare):
+    for pid in _remaining(identity, exclude):
         with contextlib.suppress(ProcessLookupError):
             handle = os.pidfd_open(pid)
             try:
-                # Looked at again with the handle in hand: the number may belong to someone else by now.
-                if _carries(pid, identity):
+                # Check again while holding the pidfd: the pid may have been reused.
+                if _has_mark(pid, identity):
                     signal.pidfd_send_signal(handle, signal_number)
                     signalled.append(pid)
             finally:
@@ -227,90 +249,48 @@ def _signal_marked(identity: str, signal_number: int, spare: Sequence[int]) -> l
 
 
 def _marked(identity: str) -> list[int]:
-    return [int(e.name) for e in _PROC.iterdir() if e.name.isdigit() and _carries(int(e.name), identity)]
+    return [int(e.name) for e in _PROC.iterdir() if e.name.isdigit() and _has_mark(int(e.name), identity)]
 
 
-def _carries(pid: int, identity: str) -> bool:
+def _has_mark(pid: int, identity: str) -> bool:
     try:
-        # A zombie's environment is empty, so the dead that wait for their parent do not count.
-        environment = _environment(pid)
-    except OSError:  # it ended meanwhile, or belongs to another user, and then it is not ours
+        # A zombie's environment is empty, so zombies do not count.
+        environment = _read_environment(pid)
+    except OSError:  # it has exited, or belongs to another user and so not to our tree
         return False
     prefix = MARK_VARIABLE.encode() + b"="
     marks = [v.removeprefix(prefix) for v in environment.split(b"\0") if v.startswith(prefix)]
     return any(identity.encode() in mark.split(b":") for mark in marks)
 
 
-def _environment(pid: int) -> bytes:
-    """What a process got at its start; while it becomes another program (exec), there is none for a moment.
-
-    That is waited for: the last process of a tree would seem to be gone.
-    """
-    folder, end = _PROC / str(pid), time.monotonic() + _EXEC_SECONDS
+def _read_environment(pid: int) -> bytes:
+    """Read a process's initial environment, waiting out an ``exec``, during which it is briefly empty."""
+    folder, deadline = _PROC / str(pid), time.monotonic() + _EXEC_SECONDS
     while True:
         environment = (folder / "environ").read_bytes()
-        # Neither has the kernel's own work an environment, nor a zombie; but they have no memory either.
+        # Kernel threads and zombies have no environment either, but they also have no memory.
         if environment or (folder / "cmdline").read_bytes() or (folder / "statm").read_bytes()[:2] == b"0 ":
             return environment
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             return environment
         time.sleep(_EXEC_POLL_SECONDS)
 
 
-def _open_parent(pid: int) -> int:
-    """A pidfd of this process's parent, which is said to be ``pid``. Raises ParentExitedError if it is not."""
-    gone = ParentExitedError(f"the process {pid} that asked for this one is gone")
-    if os.getppid() != pid:  # an orphan gets another parent
-        raise gone
-    try:
-        parent = os.pidfd_open(pid)
-    except ProcessLookupError:
-        raise gone from None
-    # Again with the handle in hand: the number may have gone to somebody else.
-    if os.getppid() != pid:
-        os.close(parent)
-        raise gone
-    return parent
-
-
-def _die_with(parent: int) -> None:
-    waits = select.poll()
-    waits.register(parent, select.POLLIN)
-    waits.poll()
-    os.kill(os.getpid(), signal.SIGKILL)
-
-
-def _wait_for_an_end(lifeline: int, parent: int | None) -> bool:
-    """Wait until the supervisor is gone or the parent is; True when it was the parent."""
-    waits = select.poll()
-    waits.register(lifeline, select.POLLIN | select.POLLHUP)
-    if parent is not None:
-        waits.register(parent, select.POLLIN)
-    ended = {descriptor for descriptor, _ in waits.poll()}
-    return lifeline not in ended
-
-
-def _guard(arguments: argparse.Namespace) -> None:
+def _run_watchdog() -> None:
+    parser = argparse.ArgumentParser(description="Kill a process tree when its supervisor dies.")
+    parser.add_argument("--tree", required=True)
+    parser.add_argument("--lifeline", type=int, required=True)
+    parser.add_argument("--grace-seconds", type=float, required=True)
+    parser.add_argument("--scratch-folder", type=Path)
+    arguments = parser.parse_args()
     for ignored in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(ignored, signal.SIG_IGN)
-    if _wait_for_an_end(arguments.lifeline, arguments.parent):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(arguments.supervisor, signal.SIGKILL)
-    kill_tree(arguments.tree, arguments.grace_seconds, spare=(os.getpid(),))
+    # Nothing is ever written to the pipe, so this returns when the supervisor's end closes.
+    os.read(arguments.lifeline, 1)
+    kill_tree(arguments.tree, arguments.grace_seconds, exclude=(os.getpid(),))
     if arguments.scratch_folder is not None:
         shutil.rmtree(arguments.scratch_folder, ignore_errors=True)
 
 
-def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description="the guardian of a process tree")
-    parser.add_argument("--tree", required=True)
-    parser.add_argument("--lifeline", type=int, required=True)
-    parser.add_argument("--supervisor", type=int, required=True)
-    parser.add_argument("--grace-seconds", type=float, required=True)
-    parser.add_argument("--parent", type=int, help="a pidfd")
-    parser.add_argument("--scratch-folder", type=Path)
-    return parser.parse_args()
-
-
 if __name__ == "__main__":
-    _guard(_arguments())
+    _run_watchdog()

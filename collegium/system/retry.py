@@ -19,8 +19,7 @@ from tenacity import (
     wait_exponential,
 )
 
-from collegium.system.clock import Clock
-from collegium.system.waits import has_elapsed
+from collegium.system.clock import Clock, has_elapsed
 
 INITIAL_RETRY_DELAY_S = 0.25
 MAX_RETRY_DELAY_S = 5.0

@@ -3,7 +3,6 @@
 It is TOML. Its comments, and the reference in the documents, are the docstrings of its model's fields.
 """
 
-import json
 import os
 import textwrap
 import tomllib
@@ -12,8 +11,10 @@ from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
+import tomlkit
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
+from tomlkit.items import Item
 
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
@@ -165,11 +166,20 @@ def _description(field: FieldInfo) -> str:
 
 
 def _toml(value: object) -> str:
+    return _toml_item(value).as_string()
+
+
+def _toml_item(value: Any) -> Item:
+    """Convert a value to an inline TOML item. TOML has no null, so None becomes the empty string."""
     if isinstance(value, Mapping):
-        return "{ " + ", ".join(f"{name} = {_toml(inner)}" for name, inner in value.items()) + " }"
+        table = tomlkit.inline_table()
+        table.update({name: _toml_item(inner) for name, inner in value.items()})
+        return table
     if isinstance(value, list | tuple):
-        if any(isinstance(inner, Mapping) for inner in value):
-            return "[\n" + "".join(f"  {_toml(inner)},\n" for inner in value) + "]"
-        return "[" + ", ".join(map(_toml, value)) + "]"
-    # JSON's texts, numbers and truth values are TOML's too.
-    return json.dumps(str(value) if isinstance(value, Path) else value, ensure_ascii=False)
+        array = tomlkit.array()
+        array.extend(map(_toml_item, value))
+        return array.multiline(any(isinstance(inner, Mapping) for inner in value))
+    if value is None or isinstance(value, Path):
+        return tomlkit.string(str(value or ""))
+    item: Item = tomlkit.item(value)
+    return item

@@ -29,7 +29,7 @@ services:
       - ./hub/hub.toml:/hub/hub.toml:ro
       - ./hub/deployment.json:/hub/deployment.json:ro
       - ./hub/keys:/hub/keys:ro
-      - ./hub/tls/authority.pem:/hub/tls/authority.pem:ro
+      - ./hub/tls/ca.pem:/hub/tls/ca.pem:ro
       - ./hub/artifacts:/hub/artifacts
 
   worker:
@@ -39,7 +39,7 @@ services:
       - ./hub/hub.toml:/hub/hub.toml:ro
       - ./hub/deployment.json:/hub/deployment.json:ro
       - ./hub/keys:/hub/keys:ro
-      - ./hub/tls/authority.pem:/hub/tls/authority.pem:ro
+      - ./hub/tls/ca.pem:/hub/tls/ca.pem:ro
       - ./hub/tls/superlink.pem:/hub/tls/superlink.pem:ro
       - ./hub/artifacts:/hub/artifacts
       - ./hub/coordinator:/hub/coordinator

@@ -1,7 +1,6 @@
 """``python -m deploy.demo``: run the main job on this machine and stop everything again."""
 
 import argparse
-import fcntl
 import shutil
 import signal
 import sys
@@ -13,6 +12,7 @@ from types import FrameType
 from rich.console import Console
 
 from collegium.client.errors import HubError
+from collegium.system.files import try_lock
 from collegium.system.processes import ProcessTree
 from deploy.demo.layout import Layout
 from deploy.demo.main_job import MainJob, Options, OwnData
@@ -37,7 +37,7 @@ def main() -> int:
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, _raise_stopped)
     try:
-        with _own(arguments.folder) as layout, ProcessTree.guard(grace_seconds=GRACE_S) as tree:
+        with _own(arguments.folder) as layout, ProcessTree.create(grace_seconds=GRACE_S) as tree:
             tree.mark_children()
             return _run(arguments, layout, console)
     except (LauncherError, HubError) as error:
@@ -89,10 +89,8 @@ def _own(folder: Path) -> Iterator[Layout]:
     """An empty run folder that no other launcher uses meanwhile; what an earlier run left is removed."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with folder.with_name(f".{folder.name}.lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise LauncherError(f"another run uses {folder}; stop it or choose another folder") from None
+        if not try_lock(lock):
+            raise LauncherError(f"another run uses {folder}; stop it or choose another folder")
         layout = Layout(folder.resolve())
         if folder.exists() and not _is_run_folder(layout):
             raise LauncherError(

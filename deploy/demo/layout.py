@@ -65,7 +65,7 @@ class Layout:
 
     @property
     def hub_authority(self) -> Path:
-        return self.hub / "tls" / "authority.pem"
+        return self.hub / "tls" / "ca.pem"
 
     @property
     def data(self) -> Path:

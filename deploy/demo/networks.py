@@ -45,7 +45,7 @@ def new_nodes(
             rpc_url=hub.rpc_url,
             network=_network(layout, name, model_cache, inner),
             server=(hosts.network(name).address, next(ports)) if inner is Inner.DEPLOYED else None,
-            more={
+            extra_settings={
                 "superlink_url": f"https://{hub.proxy}",
                 "supernode_port": next(ports),
                 "inner_command": inner_commands.get(name),

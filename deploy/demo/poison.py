@@ -10,6 +10,7 @@ The first argument says how. Both sign with their own key and follow the protoco
 import argparse
 import json
 import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -17,7 +18,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from collegium.system.processes import follow_parent
+from collegium.system.processes import die_with_parent
 from contracts.adapter.manifest import FloatArray, adapter_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
@@ -39,7 +40,7 @@ def main() -> int:
         _claim_harm(arguments)
         return 0
     if arguments.exit_with_parent is not None:
-        follow_parent(arguments.exit_with_parent)
+        die_with_parent(arguments.exit_with_parent, signal.SIGKILL)
     # The last of equal options counts: the inner job follows this process, as this one follows the node.
     done = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
     if done.returncode == 0:

@@ -4,14 +4,11 @@ Each daemon has its own log. Children of children are the process tree's matter
 (``collegium.system.processes``): every daemon is started inside the launcher's tree.
 """
 
-import os
-import signal
-import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
+from collegium.system.supervisor import Child, Isolation, Program, stop_children
 from deploy.demo.hosts import THIS_MACHINE, Host
 
 POLL_S = 0.1
@@ -27,22 +24,13 @@ class DaemonDied(LauncherError):
     """A daemon ended that should run; the message names it and shows the end of its log."""
 
 
-@dataclass(frozen=True)
-class Daemon:
-    """A running daemon and where it writes."""
-
-    name: str
-    process: subprocess.Popen[bytes]
-    log_file: Path
-
-
 class Supervisor:
     """The daemons of one launcher, in the order they were started."""
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         self._log_folder = log_folder
         self._environment = dict(environment)
-        self._daemons: list[Daemon] = []
+        self._daemons: list[Child] = []
 
     def start(
         self,
@@ -72,18 +60,15 @@ class Supervisor:
         host: Host = THIS_MACHINE,
     ) -> None:
         """Start a daemon without waiting for it."""
-        log_file = self._log_folder / f"{name}.log"
-        with log_file.open("ab") as log:
-            process = subprocess.Popen(
-                host.command(command),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=self._environment | dict(environment or {}),
-                # A group of its own: Ctrl-C reaches the launcher alone, which stops the daemons in order.
-                process_group=0,
-            )
-        self._daemons.append(Daemon(name, process, log_file))
+        program = Program(
+            name,
+            host.command(command),
+            environment=self._environment | dict(environment or {}),
+            log_file=self._log_file(name),
+            isolation=Isolation.GROUP,
+            stop_grace_s=STOP_GRACE_S,
+        )
+        self._daemons.append(Child(program))
 
     def wait_for(
         self, condition: Callable[[], bool], what: str, timeout_s: float, *, poll_s: float = POLL_S
@@ -106,37 +91,25 @@ class Supervisor:
         for daemon in self._daemons:
             exit_code = daemon.process.poll()
             if exit_code is not None:
+                log_file = self._log_file(daemon.program.name)
                 raise DaemonDied(
-                    f"{daemon.name} ended with exit code {exit_code}; the end of {daemon.log_file}:\n"
-                    + tail(daemon.log_file)
+                    f"{daemon.program.name} ended with exit code {exit_code}; the end of {log_file}:\n"
+                    + tail(log_file)
                 )
 
     def processes(self) -> Mapping[str, int]:
         """Name → process id of every daemon."""
-        return {daemon.name: daemon.process.pid for daemon in self._daemons}
+        return {daemon.program.name: daemon.process.pid for daemon in self._daemons}
 
     def stop(self) -> None:
         """Stop all daemons, the last started first: ask, wait, then kill."""
-        for daemon in reversed(self._daemons):
-            _signal_group(daemon.process, signal.SIGTERM)
-        deadline_s = time.monotonic() + STOP_GRACE_S
-        for daemon in reversed(self._daemons):
-            try:
-                daemon.process.wait(max(0.0, deadline_s - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                _signal_group(daemon.process, signal.SIGKILL)
-                daemon.process.wait()
+        stop_children(self._daemons[::-1])
         self._daemons.clear()
+
+    def _log_file(self, name: str) -> Path:
+        return self._log_folder / f"{name}.log"
 
 
 def tail(log_file: Path, lines: int = TAIL_LINES) -> str:
     """The last lines of a log."""
     return "\n".join(log_file.read_text(errors="replace").splitlines()[-lines:])
-
-
-def _signal_group(process: subprocess.Popen[bytes], signal_number: int) -> None:
-    if process.poll() is None:
-        try:
-            os.killpg(process.pid, signal_number)
-        except ProcessLookupError:
-            return

@@ -1,7 +1,6 @@
 """``collegium hub backup``: the data of a running hub in one folder, and its keys in another."""
 
 import hashlib
-import os
 import shutil
 import time
 from collections.abc import Iterator
@@ -12,7 +11,7 @@ from typing import Literal
 from pydantic import BaseModel, ValidationError
 
 from collegium.cli.output import bad_input
-from collegium.system.files import PARTIAL_PREFIX
+from collegium.system.files import PARTIAL_PREFIX, sync_folder
 from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.deployment import Deployment
 from deploy.hub import steps
@@ -116,8 +115,8 @@ def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, in
         "artifact-credentials": (settings.artifact_credentials_file, PRIVATE_MODE, hub),
         "certificate.pem": (settings.certificate_file, PUBLIC_MODE, None),
         "certificate.key": (settings.certificate_key_file, PRIVATE_MODE, None),
-        "authority.pem": (settings.ca_file, PUBLIC_MODE, None),
-        "authority.key": (key_path(config.parent / CA_FILE), PRIVATE_MODE, None),
+        "ca.pem": (settings.ca_file, PUBLIC_MODE, None),
+        "ca.key": (key_path(config.parent / CA_FILE), PRIVATE_MODE, None),
     }
     return {name: (file, mode, owner) for name, (file, mode, owner) in files.items() if file is not None}
 
@@ -151,9 +150,7 @@ def _atomic_folder(out: Path) -> Iterator[Path]:
     try:
         yield folder
         folder.rename(out)
-        parent = os.open(out.parent, os.O_RDONLY)
-        os.fsync(parent)
-        os.close(parent)
+        sync_folder(out.parent)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 

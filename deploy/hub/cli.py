@@ -18,7 +18,7 @@ from collegium.cli.output import (
     print_status,
 )
 from deploy.hub.chain import DeploymentPlan
-from deploy.hub.components import COLLEGIUM_EXECUTABLE, Component, exec_component, listen_addresses
+from deploy.hub.components import Component, exec_component, listen_addresses
 from deploy.hub.errors import translate_errors
 from deploy.hub.units import TARGET
 from orchestrator.cli.inputs import read_deployment_file
@@ -143,9 +143,9 @@ def start(
     _config: ConfigOption = None,
 ) -> None:
     """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
+    from deploy.hub.components import supervise_components
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
-    from deploy.hub.supervisor import supervise
     from orchestrator.cli.server import require_hardened_settings, require_no_restore
     from orchestrator.cli.system_users import acting_as, find_service_user
     from orchestrator.monitoring.logs import configure_logs
@@ -168,12 +168,7 @@ def start(
         if is_port_in_use(address):
             raise CommandError(f"port {address[1]} of the {component} is taken: does the hub run already?")
     configure_logs(settings.log_format == "lines")
-    supervise(
-        {
-            component: [str(COLLEGIUM_EXECUTABLE), "hub", "start", "--only", component]
-            for component in Component
-        }
-    )
+    supervise_components()
 
 
 @app.result_command("backup")

@@ -3,15 +3,17 @@
 The files of nginx and of Flower follow from hub.toml and are written at each start: so they are never stale.
 """
 
-import json
 import os
 import sys
 from enum import StrEnum
 from pathlib import Path
 from typing import NoReturn
 
+import tomlkit
+
 from collegium.http.proxies import build_no_proxy_env
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE
+from collegium.system.supervisor import Isolation, Program, RestartPolicy, supervise
 from deploy.hub.certificates import key_path
 from deploy.hub.folders import PRIVATE_MODE, install_file, require_setting, superlink_folder
 from deploy.hub.proxy import ProxySettings
@@ -23,6 +25,8 @@ from orchestrator.settings import Settings
 COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
 _INHERITED_VARIABLES = (NO_SANDBOX_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
 """Of our variables, to the parts that strangers talk to. Others may hold the database's password."""
+_RESTART_POLICY = RestartPolicy(initial_delay_s=1.0, max_delay_s=30.0, reset_after_s=60.0)
+_STOP_GRACE_S = 20.0
 
 
 class Component(StrEnum):
@@ -48,6 +52,16 @@ def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
         Component.SUPERLINK: ("127.0.0.1", settings.superlink_port),
         Component.PROXY: (settings.proxy_host, settings.proxy_address[1]),
     }
+
+
+def supervise_components() -> None:
+    """Run all components in the foreground until a stop signal, restarting any that exits."""
+    start = [str(COLLEGIUM_EXECUTABLE), "hub", "start", "--only"]
+    programs = [
+        Program(component, [*start, component], isolation=Isolation.WATCHED_GROUP, stop_grace_s=_STOP_GRACE_S)
+        for component in Component
+    ]
+    supervise(programs, _RESTART_POLICY)
 
 
 def exec_component(component: Component, settings: Settings) -> NoReturn:
@@ -78,12 +92,9 @@ def flower_connection_file(settings: Settings) -> Path:
 def write_flower_connection(settings: Settings) -> None:
     """Write that file. Raises OSError, CommandError."""
     certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
-    text = (
-        "# Made from hub.toml at each start of the worker.\n"
-        f'[superlink]\ndefault = "{CONNECTION}"\n\n[superlink.{CONNECTION}]\n'
-        f'address = "127.0.0.1:{settings.superlink_port}"\n'
-        f"root-certificates = {json.dumps(str(certificate), ensure_ascii=False)}\n"
-    )
+    connection = {"address": f"127.0.0.1:{settings.superlink_port}", "root-certificates": str(certificate)}
+    text = "# Generated from hub.toml each time the worker starts.\n"
+    text += tomlkit.dumps({"superlink": {"default": CONNECTION, CONNECTION: connection}})
     install_file(flower_connection_file(settings), text.encode(), PRIVATE_MODE)
 
 

@@ -8,7 +8,7 @@ from collegium.system.settings_file import render_reference, render_toml
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
-CA_FILE, CERTIFICATE_FILE = "tls/authority.pem", "tls/hub.pem"
+CA_FILE, CERTIFICATE_FILE = "tls/ca.pem", "tls/hub.pem"
 """Where the hub's own are, beside hub.toml. ``init`` makes them if the settings name these."""
 _HEAD = """\
 # The settings of a Collegium hub. Paths start at this file's folder.
@@ -62,7 +62,7 @@ def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, ob
 
 def render_settings_file(values: dict[str, object]) -> str:
     """Every setting under its explanation."""
-    return _HEAD + render_toml(Settings, values).replace(" = null\n", ' = ""\n')
+    return _HEAD + render_toml(Settings, values)
 
 
 def render_settings_page() -> str:

@@ -95,7 +95,7 @@ def init(
                     "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
                     "network": option_or_prompt(network, "--network", "the network's name"),
                     "authority": option_or_prompt(
-                        authority, "--authority", "the fingerprint of the network's authority"
+                        authority, "--ca-fingerprint", "the fingerprint of the network's authority"
                     ),
                     # What lies within the folder is carried with it.
                     "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,

@@ -82,7 +82,7 @@ def init(
                     server_port,
                 ),
                 own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
-                more={"supernode_port": supernode_port},
+                extra_settings={"supernode_port": supernode_port},
             )
         try:
             owner = None if owner_key_file is None else read_key(owner_key_file)

@@ -40,7 +40,7 @@ from tier_local.provisioning.kit import Kit, Role
 
 ENROLMENT_FILE = "enrolment.json"
 FEDERATION = Path("federation")
-CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("authority", Role.SERVER, Role.ADMIN))
+CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
 _HEAD = """\
 # The settings of this network's node; `collegium node doctor` tries them. Paths start at this file's folder.
 # Start the node again after a change; allowed_bundles and [network] count at once.
@@ -59,7 +59,7 @@ class NodeOptions:
     """Host and port of the network's server; None where inner rounds run on this machine."""
     own_ca: str | None = None
     """The certificates of a private authority that the network trusts."""
-    more: Mapping[str, Any] = field(default_factory=dict)
+    extra_settings: Mapping[str, Any] = field(default_factory=dict)
     """Other settings."""
 
 
@@ -206,7 +206,7 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
 
 def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any], dict[str, Any]]:
     """The settings but for the address, and their table ``network``."""
-    has_tls = str(options.more.get("superlink_url", invite.hub_url)).startswith("https://")
+    has_tls = str(options.extra_settings.get("superlink_url", invite.hub_url)).startswith("https://")
     settings: dict[str, Any] = {
         "rpc_url": options.rpc_url,
         "ca_file": options.own_ca and "own-ca.pem",
@@ -215,7 +215,7 @@ def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any
         "signer_socket": "signer/socket",
         "flower_key_file": "flower.key" if has_tls else None,
         "allowed_bundles": [installed_bundle()],
-        **options.more,
+        **options.extra_settings,
     }
     network = {"name": invite.network, **options.network}
     if options.server is not None:

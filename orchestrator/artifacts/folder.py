@@ -5,7 +5,6 @@ name, synced and renamed, so that a crash leaves a stray temporary file at worst
 sent so far lies beside the temporary files, one file for each uploader and digest.
 """
 
-import fcntl
 import hashlib
 import os
 import tempfile
@@ -14,6 +13,7 @@ from contextlib import contextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
+from collegium.system.files import sync_folder, try_lock
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -147,8 +147,9 @@ class FolderArtifactStore(ArtifactStore):
             file = open(part, "a+b", buffering=0)  # noqa: SIM115 (closed below)
         with file:
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                is_current = part.exists() and part.stat().st_ino == os.fstat(file.fileno()).st_ino
+                is_current = (
+                    try_lock(file) and part.exists() and part.stat().st_ino == os.fstat(file.fileno()).st_ino
+                )
             except OSError:
                 is_current = False
             if not is_current:
@@ -190,7 +191,7 @@ def _give_name(file: Path, path: Path) -> None:
     with disk_errors():
         path.parent.mkdir(parents=True, exist_ok=True)
         os.replace(file, path)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
 
 
 def _give_back(aside: Path, path: Path) -> None:
@@ -208,11 +209,3 @@ def _touch(path: Path) -> bool:
     except FileNotFoundError:
         return False
     return True
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, list_result
+from collegium.system.files import atomic_writer
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
-from orchestrator.common.private_files import private_file
 
 if TYPE_CHECKING:
     from contracts.api.enrolment import InviteResponse
@@ -79,9 +79,11 @@ def write_secret(
 ) -> dict[str, Any]:
     """Have the hub make a secret, and put its ``text`` into a private file; the rest of the answer."""
     # The file is opened first: a secret that cannot be kept would be lost.
-    with translate_file_errors(out), private_file(out) as file:
-        made = make()
-        file.write(text(made.secret) + "\n")
+    with translate_file_errors(out):
+        out.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with atomic_writer(out, is_private=True) as file:
+            made = make()
+            file.write((text(made.secret) + "\n").encode())
     return {**made.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from collegium.chain.key_file import read_key
 from collegium.cli.output import CommandError
+from collegium.system.files import PrivateFileError, read_private
 from collegium.system.settings_file import render_toml
 from contracts.errors import ProtocolError
 from orchestrator.cli.inputs import read_json_object
-from orchestrator.common.private_files import PrivateFileError, read_private
 from tests.support.paths import REPOSITORY
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.errors import SetupError

@@ -214,7 +214,14 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     write_records(made_at / "site" / "Befunde ä" / "train.jsonl", 24, random.Random(1))
     asked = terminal.data(
         *("hospital", "init", "--folder", made_at / "site", "--name", "nord", "--network", "Aurora Nord-1"),
-        *("--authority", node["authority"], "--data-folder", made_at / "site" / "Befunde ä", "--threads", 1),
+        *(
+            "--ca-fingerprint",
+            node["ca_fingerprint"],
+            "--data-folder",
+            made_at / "site" / "Befunde ä",
+            "--threads",
+            1,
+        ),
     )
     certify = (
         "node",
@@ -330,7 +337,16 @@ def test_root_gives_each_part_a_user_of_its_own(
     )
     records = "/var/lib/records"
     asked = machine.data(
-        *("hospital", "init", "--name", "nord", "--network", "boreas", "--authority", node["authority"]),
+        *(
+            "hospital",
+            "init",
+            "--name",
+            "nord",
+            "--network",
+            "boreas",
+            "--ca-fingerprint",
+            node["ca_fingerprint"],
+        ),
         *("--data-folder", records),
     )
     machine.run("cp", asked["request"], tmp_path / "request.zip")

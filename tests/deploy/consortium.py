@@ -62,7 +62,7 @@ class Consortium:
 
     def ask(self, method: str, path: str, **options: Any) -> httpx.Response:
         """A request of the admin from another machine, through the proxy."""
-        trust = ssl.create_default_context(cafile=self.hub.file("/etc/collegium/tls/authority.pem"))
+        trust = ssl.create_default_context(cafile=self.hub.file("/etc/collegium/tls/ca.pem"))
         token = self.hub.file("/var/lib/collegium/tokens/admin").read_text().strip()
         with (
             self.hosts["council"].entered(),

@@ -74,7 +74,7 @@ def test_root_opens_the_database_as_the_hubs_user(whole: Consortium) -> None:
 def test_who_talks_to_strangers_reads_no_key(whole: Consortium) -> None:
     secrets = ["/etc/collegium/keys/relayer", "/etc/collegium/hub.toml", "/var/lib/collegium/tokens/admin"]
     for user in ("collegium-superlink", "collegium-proxy"):
-        for file in (*secrets, "/etc/collegium/tls/authority.key"):
+        for file in (*secrets, "/etc/collegium/tls/ca.key"):
             assert whole.hub.attempt(f"test -f {file} && runuser -u {user} -- test ! -r {file}")[0] == 0, file
     uids = {
         line.split(":")[0]: line.split(":")[2]
@@ -113,7 +113,7 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     hub, path = whole.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
     assert whole.ask("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
-    authority = hub.file("/etc/collegium/tls/authority.pem").read_bytes()
+    authority = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
     whole.sign(whole.answer(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
     rows = whole.answer("audit verify")["rows"]
     until(
@@ -131,7 +131,7 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     until(lambda: len(whole.ask("GET", "/v1/nodes").json()["items"]) == 2, WAIT_S, "what the backup lacks")
     until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
     assert whole.ask("GET", path).content == ARTIFACT
-    assert hub.file("/etc/collegium/tls/authority.pem").read_bytes() == authority
+    assert hub.file("/etc/collegium/tls/ca.pem").read_bytes() == authority
     code, said = hub.attempt("collegium audit verify")
     assert code == 3, said
     (lost,) = re.findall(rf"--accept-gap (\d+-{rows})", said)

@@ -140,9 +140,9 @@ def execute_create_task(whole: Consortium) -> None:
     with author.machine.file(f"{SOURCES}/notes.csv").open("w", newline="") as file:
         csv.writer(file).writerows([records[0].keys(), *(record.values() for record in records)])
     whole.hub.copy("/var/lib/collegium/tokens/admin", author.machine, "/root/token")
-    whole.hub.copy("/etc/collegium/tls/authority.pem", author.machine, "/root/authority.pem")
+    whole.hub.copy("/etc/collegium/tls/ca.pem", author.machine, "/root/ca.pem")
     of_hub = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
-    council_signs(whole, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/authority.pem", **of_hub))
+    council_signs(whole, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/ca.pem", **of_hub))
     until(lambda: whole.ask("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
 
 

@@ -52,7 +52,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | 
     )
     layout = Layout(folder / "run")
     layout.make()
-    with ProcessTree.guard(grace_seconds=5) as tree:
+    with ProcessTree.create(grace_seconds=5) as tree:
         tree.mark_children()
         job = MainJob(profile, layout, options, Console())
         try:

@@ -42,7 +42,7 @@ ANSWER_S = 90
 STEP_S = 400.0
 END_S = 1_000.0
 NOTICED = "Connection attempt failed"
-RESTARTED = "it is started again"
+RESTARTED = "; restarting in"
 
 
 @dataclass(frozen=True)
@@ -143,7 +143,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     }
     with (
         NetworkHosts.made(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
-        ProcessTree.guard(grace_seconds=5.0) as tree,
+        ProcessTree.create(grace_seconds=5.0) as tree,
         (tmp_path / "launcher.log").open("w") as log,
         ThreadPoolExecutor(1) as executor,
     ):

@@ -58,7 +58,7 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
     import signal
     from contextlib import suppress
 
-    from collegium.system.parent_process import die_with_parent
+    from collegium.system.processes import die_with_parent
     from tier_global.cli.settings import open_settings
     from tier_global.logs import configure_logging
     from tier_global.node.factory import open_signer
@@ -83,7 +83,7 @@ def report_status(config: ConfigOption = None, parent: ParentOption = None) -> N
     import signal
     from contextlib import suppress
 
-    from collegium.system.parent_process import die_with_parent
+    from collegium.system.processes import die_with_parent
     from tier_global.cli.settings import open_settings
     from tier_global.cli.status_reporter import report_forever
     from tier_global.errors import SetupError

@@ -53,7 +53,7 @@ def login(
 ) -> None:
     """Sign in with the node's key, for a token of its operator that lasts an hour."""
     with handle_errors(as_json):
-        from tier_global.keys import write_private
+        from collegium.system.files import write_private
 
         with _signed_in(config) as (settings, token):
             node = settings.address

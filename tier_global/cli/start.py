@@ -6,8 +6,8 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from collegium.system.parent_process import die_with_parent
 from collegium.system.privileges import Account, UnsafePathError, require_delegated
+from collegium.system.processes import die_with_parent
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
 from tier_global.cli.common import NodePart
 from tier_global.cli.settings import open_settings, settings_as_owner

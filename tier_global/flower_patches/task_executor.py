@@ -31,7 +31,7 @@ from flwr.supercore.retry import make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
 from collegium.http.proxies import build_no_proxy_env
-from collegium.system.parent_process import die_with_parent
+from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox, enter_sandbox
 
 POLL_S = 0.2

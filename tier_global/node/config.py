@@ -54,7 +54,7 @@ class NodeConfig(BaseModel):
     """What the node has answered, and the adapters of open rounds."""
     server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None
     """The folder of the network's server, which ``collegium node start`` runs too."""
-    ca_folder: Annotated[Path | None, Field(examples=["federation/authority"])] = None
+    ca_folder: Annotated[Path | None, Field(examples=["federation/ca"])] = None
     """The authority that vouches for server and hospitals. Only ``collegium node certify`` and ``renew`` need
     it, so it can lie on a disk that you lock away."""
     inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (

@@ -4,7 +4,6 @@ Folders of earlier rounds of the same task are removed when a new round's work b
 round at a time.
 """
 
-import fcntl
 import shutil
 import tempfile
 from collections.abc import Collection, Iterator
@@ -12,6 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from collegium.system.clock import Clock
+from collegium.system.files import try_lock
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage
@@ -63,14 +63,8 @@ class RoundFolder:
             NodeRefusalError: another process still held the lock at the deadline.
         """
         with (self.path / f"{stage}.lock").open("a") as file:
-            while True:
-                try:
-                    fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    break
-                except BlockingIOError:
-                    if clock.now_unix_s() >= deadline_unix_s:
-                        raise NodeRefusalError(
-                            "busy", "the same work is still running from an earlier request"
-                        ) from None
-                    clock.sleep(_LOCK_POLL_S)
+            while not try_lock(file):
+                if clock.now_unix_s() >= deadline_unix_s:
+                    raise NodeRefusalError("busy", "the same work is still running from an earlier request")
+                clock.sleep(_LOCK_POLL_S)
             yield

@@ -22,11 +22,11 @@ from functools import partial
 from pathlib import Path
 
 from collegium.http.proxies import find_outbound_port
+from collegium.system.files import write_private
 from collegium.system.sandbox import Sandbox, SandboxError, require_sandbox_support
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower_patches.server_app_runner import SERVER_APP_TASK_TYPES, run_server_app
 from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
-from tier_global.keys import write_private
 from tier_global.logs import configure_logging
 from tier_global.superlink import server_app
 

@@ -4,7 +4,7 @@ import argparse
 import ipaddress
 import sys
 
-from collegium.system.parent_process import die_with_parent
+from collegium.system.processes import die_with_parent
 from tier_global.flower_patches.superlink import run_patched_superlink
 
 _LOOPBACK = "127.0.0.1"

@@ -1,6 +1,5 @@
 """The Flower ServerApp: one run conducts one round, named by ``task`` and ``round`` of its configuration."""
 
-import fcntl
 import os
 import shutil
 import tempfile
@@ -12,6 +11,7 @@ from flwr.app import Context
 from flwr.serverapp import Grid, ServerApp
 
 from collegium.system.clock import SystemClock
+from collegium.system.files import locked_folder
 from contracts.protocol.deployment import Deployment
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalFile, NoJournal
@@ -59,24 +59,14 @@ def _scratch_folder(task: int) -> Iterator[Path]:
     folders = flower_home() / "collegium-files"
     folders.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as held:
-        with _locked(folders, fcntl.LOCK_EX):
+        with locked_folder(folders):
             for other in folders.iterdir():
-                with suppress(OSError), _locked(other, fcntl.LOCK_EX | fcntl.LOCK_NB):
+                with suppress(OSError), locked_folder(other, blocking=False):
                     shutil.rmtree(other)
             folder = Path(tempfile.mkdtemp(prefix=f"{task}-", dir=folders))
-            held.enter_context(_locked(folder, fcntl.LOCK_EX))
+            held.enter_context(locked_folder(folder))
         held.callback(shutil.rmtree, folder, ignore_errors=True)
         yield folder
-
-
-@contextmanager
-def _locked(folder: Path, how: int) -> Iterator[None]:
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        fcntl.flock(descriptor, how)
-        yield
-    finally:
-        os.close(descriptor)
 
 
 def flower_home() -> Path:

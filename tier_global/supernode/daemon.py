@@ -4,7 +4,7 @@ import os
 import sys
 
 from collegium.http.proxies import build_no_proxy_env
-from collegium.system.parent_process import die_with_parent
+from collegium.system.processes import die_with_parent
 from tier_global.flower_patches.supernode import run_patched_supernode
 
 if __name__ == "__main__":

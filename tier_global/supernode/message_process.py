@@ -22,7 +22,7 @@ from pathlib import Path
 
 from flwr.app import Context, Error, Message
 
-from collegium.system.parent_process import die_with_parent
+from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.errors import BundleRefusedError

@@ -8,73 +8,53 @@ A hub can end the daemon by sending what Flower cannot read: it is started again
 that answers a message, Flower may never notice: both start afresh then, and the coordinator asks again.
 """
 
-import fcntl
-import logging
 import os
 import secrets
-import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from types import FrameType
 
 import httpx
 
 from collegium.http.proxies import PORTS
-from collegium.system.clock import SystemClock
-from collegium.system.retry import Backoff
+from collegium.system.files import try_lock, write_private
+from collegium.system.supervisor import Program, RestartPolicy, supervise
 from tier_global.errors import SetupError
-from tier_global.keys import write_private
 from tier_global.node.config import NodeConfig
 
-_POLL_S = 0.2
 _STOP_GRACE_S = 8.0
 _EXIT_USAGE = 2
-_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_RESTART_POLICY = RestartPolicy(
+    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[_EXIT_USAGE]
+)
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"
 _DAEMON = "flower-supernode"
 _ANSWERS = "the process that answers messages"
 
-log = logging.getLogger("collegium.node")
-
-
-class _Stopped(BaseException):
-    """This process was told to stop."""
-
 
 def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> int:
-    """Run the commands, by their names, until a signal says stop; the exit code.
+    """Run a node's processes until a stop signal, restarting any that exits.
 
-    What ends is started again after a pause, unless it says that its settings are wrong: then all end.
+    Args:
+        commands: Command lines by process name.
+        environment: The environment of all processes.
+
+    Returns:
+        The node's exit code: 0 after a signal, 2 if a process reported invalid settings.
     """
-    clock = SystemClock()
-    pause = Backoff[str](clock)
-    running: dict[str, subprocess.Popen[bytes]] = {}
-    try:
-        for number in _STOP_SIGNALS:
-            signal.signal(number, _raise_stopped)
-        while True:
-            for name, command in commands.items():
-                if name not in running and pause.is_ready(_ANSWERS if name == _DAEMON else name):
-                    running[name] = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL)
-            clock.sleep(_POLL_S)
-            for name in [name for name, process in running.items() if process.poll() is not None][:1]:
-                exit_code = running.pop(name).returncode
-                if exit_code == _EXIT_USAGE:
-                    log.error("%s cannot start, and has said why; the node ends", name)
-                    return exit_code
-                log.warning("%s ended with exit code %d; it is started again", name, exit_code)
-                if name == _ANSWERS and _DAEMON in running:
-                    _end([running.pop(_DAEMON)])
-                # These two have one pause.
-                pause.record_failure(_ANSWERS if name == _DAEMON else name)
-    except _Stopped:
-        return 0
-    finally:
-        _end(list(running.values()))
+    programs = [
+        Program(
+            name,
+            command,
+            environment,
+            stop_grace_s=_STOP_GRACE_S,
+            also_restart=[_DAEMON] if name == _ANSWERS else [],
+        )
+        for name, command in commands.items()
+    ]
+    return supervise(programs, _RESTART_POLICY)
 
 
 def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
@@ -104,10 +84,8 @@ def running_alone(config: NodeConfig) -> Iterator[None]:
     """Hold the node's lock, which the system lets go of however this process ends. Raises SetupError."""
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (config.state_folder / _LOCK_FILE).open("ab") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise SetupError(f"the node of {config.file} runs already") from None
+        if not try_lock(lock):
+            raise SetupError(f"the node of {config.file} runs already")
         yield
 
 
@@ -141,24 +119,3 @@ def _link_options(config: NodeConfig) -> list[str]:
         "--auth-supernode-private-key": config.flower_key_file,
     }
     return [word for option, file in files.items() if file is not None for word in (option, str(file))]
-
-
-def _end(processes: list[subprocess.Popen[bytes]]) -> None:
-    """Ask, wait, then kill."""
-    for process in processes:
-        process.terminate()
-    clock = SystemClock()
-    give_up_s = clock.monotonic_s() + _STOP_GRACE_S
-    for process in processes:
-        try:
-            process.wait(max(0.0, give_up_s - clock.monotonic_s()))
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
-
-
-def _raise_stopped(_number: int, _frame: FrameType | None) -> None:
-    # Once only: what ends the children must not be interrupted.
-    for number in _STOP_SIGNALS:
-        signal.signal(number, signal.SIG_IGN)
-    raise _Stopped

@@ -10,12 +10,12 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from collegium.system.files import atomic_write, atomic_writer
+from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
 from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import InvalidInputError
-from tier_local.files import keep_newest, list_newest_first, locked_folder, read_user_text, sync_folder
+from tier_local.files import keep_newest, list_newest_first, read_user_text
 from tier_local.policy.schema import MAX_POLICY_BYTES, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"

@@ -12,7 +12,6 @@ leave inconsistent. These invariants hold wherever the process is killed:
 can rewrite the log, so the head's hash should regularly be copied off the machine.
 """
 
-import fcntl
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -21,7 +20,7 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
-from collegium.system.files import atomic_write
+from collegium.system.files import atomic_write, sync_folder, wait_for_lock
 from contracts.audit.hash_chain import (
     MAX_SAFE_INTEGER,
     ChainedRow,
@@ -33,7 +32,6 @@ from contracts.audit.hash_chain import (
 from contracts.digests import Digest
 from contracts.sanitize import describe_validation_error
 from tier_local.errors import PolicyRefusalError
-from tier_local.files import sync_folder
 from tier_local.rules import Rule
 
 LOG_FILE = "egress.jsonl"
@@ -165,7 +163,7 @@ def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
     except OSError as error:
         raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error.strerror}") from error
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        wait_for_lock(lock)
         with _open_log(folder) as log:
             yield log
     finally:

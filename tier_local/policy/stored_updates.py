@@ -10,12 +10,12 @@ import json
 from collections.abc import Collection
 from pathlib import Path
 
-from collegium.system.files import atomic_writer
+from collegium.system.files import atomic_writer, sync_folder
 from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.errors import JobFailedError
-from tier_local.files import keep_newest, mmap_copy, sync_folder
+from tier_local.files import keep_newest, mmap_copy
 from tier_local.policy.schema import PrivacySettings
 
 UPDATES_FOLDER = "noised-updates"

@@ -6,7 +6,6 @@ holds a lock in the kit's folder: the operating system lets go of it however the
 """
 
 import contextlib
-import fcntl
 import os
 import shutil
 import signal
@@ -18,6 +17,7 @@ from datetime import UTC, datetime
 from queue import Empty, SimpleQueue
 from typing import BinaryIO
 
+from collegium.system.files import try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from tier_local.errors import InvalidInputError, JobFailedError
@@ -66,7 +66,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         has_settled = False
         while True:
             started_s = time.monotonic()
-            with ProcessTree.guard(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
+            with ProcessTree.create(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
                 exit_code = _run(kit, tree, watch, stop_signals)
             if exit_code is None:
                 return
@@ -94,7 +94,7 @@ def _run(
         rotate_log(kit)
         if (exit_code := process.poll()) is not None:
             return exit_code
-        if not tree.guarded:
+        if not tree.has_watchdog:
             raise JobFailedError("the guardian of the kit's processes was killed")
     return None
 
@@ -134,9 +134,7 @@ def get_running_pid(kit: Kit) -> int | None:
     """The id of the process that serves the kit, None when nobody does."""
     try:
         with (kit.folder / _LOCK_FILE).open("rb") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
+            if not try_lock(lock, shared=True):
                 return int(lock.read() or b"0") or None
     except FileNotFoundError:
         pass
@@ -153,12 +151,8 @@ def _wait_for_signal(signals: "SimpleQueue[int]", timeout_seconds: float) -> boo
 
 
 def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise AlreadyRunningError(
-            f"the kit {kit.folder} runs already, as process {get_running_pid(kit)}"
-        ) from None
+    if not try_lock(lock):
+        raise AlreadyRunningError(f"the kit {kit.folder} runs already, as process {get_running_pid(kit)}")
     lock.truncate(0)
     lock.write(str(os.getpid()).encode())
     lock.flush()

@@ -51,7 +51,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
     Progress(stage=Stage.STARTING, done=0, total=1, unit=unit).write(request.out_folder / PROGRESS_FILE)
     with tempfile.TemporaryDirectory(prefix="collegium-poc-") as folder:
         scratch = Path(folder)
-        with ProcessTree.guard(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
+        with ProcessTree.create(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
             # The commands that make the kits are in the tree too.
             tree.mark_children()
             kits = _make_kits(request, scratch)

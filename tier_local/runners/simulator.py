@@ -65,7 +65,7 @@ def _attempt(request: JobRequest) -> tuple[Outcome, memoryview | None]:
             raise InvalidInputError(
                 f"NVFlare's simulator needs a temporary folder without spaces, not {folder}"
             )
-        with ProcessTree.guard(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
+        with ProcessTree.create(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
             simulator = _start(request, scratch, tree)
             try:
                 outcome = _wait(request, scratch, simulator, tree)
@@ -163,7 +163,7 @@ class ProcessMonitor:
 
     def failure(self) -> JobFailedError | None:
         """Why the job cannot go on, if it cannot."""
-        if not self._tree.guarded:
+        if not self._tree.has_watchdog:
             return JobFailedError("the guardian of the job's processes was killed")
         started = {site: file.read_text() for site, file in self._process_files.items() if file.exists()}
         late = sorted(self._process_files.keys() - started.keys())

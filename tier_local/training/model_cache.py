@@ -6,7 +6,6 @@ Python package carries is also taken when it is first asked for, because that ne
 ``sources.json`` says which source gave which digest, for those who know a model by its source only.
 """
 
-import fcntl
 import json
 import os
 import re
@@ -16,7 +15,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from collegium.system.files import atomic_write
+from collegium.system.files import atomic_write, wait_for_lock
 from collegium.system.privileges import UnsafePathError, require_root_only
 from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
 from tier_local.errors import InvalidInputError, ModelNotFoundError
@@ -208,5 +207,5 @@ def _lock(cache: Path) -> Iterator[None]:
             "or name another folder"
         ) from error
     with file:
-        fcntl.flock(file, fcntl.LOCK_EX)
+        wait_for_lock(file)
         yield

@@ -1,13 +1,12 @@
 """A watcher's folder: its verdicts, its status and its cache. Every method may raise OSError."""
 
-import fcntl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from pydantic import ValidationError
 
-from collegium.system.files import PARTIAL_PREFIX, atomic_write
+from collegium.system.files import PARTIAL_PREFIX, atomic_write, try_lock
 from collegium.verify.cache import Cache
 from collegium.verify.errors import InvalidInputError
 from collegium.verify.signed_verdict import SignedVerdict
@@ -34,10 +33,8 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
     for name in ("verdicts", "withdrawn"):
         (path / name).mkdir(parents=True, exist_ok=True)
     with (path / "lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError as error:
-            raise InvalidInputError(f"another watcher uses {path}") from error
+        if not try_lock(lock):
+            raise InvalidInputError(f"another watcher uses {path}")
         for left in (*path.glob(f"{PARTIAL_PREFIX}*"), *path.glob(f"verdicts/{PARTIAL_PREFIX}*")):
             left.unlink()
         new = Status(chain=deployment.chain_id, contract=deployment.rounds, task=task, validator=validator)

@@ -8,7 +8,7 @@ from typing import cast
 
 from collegium.chain.errors import NonceUsedError
 from collegium.chain.transactions import Fees, SignedTransaction
-from collegium.system.waits import has_elapsed
+from collegium.system.clock import has_elapsed
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import describe_intents, log_context
 from orchestrator.chain.outbox.queries import OutboxRepository

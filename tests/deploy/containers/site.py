@@ -69,7 +69,7 @@ class Hub:
 
     def ask(self, method: str, path: str, *, at: str | None = None, **options: Any) -> httpx.Response:
         """A request of the admin: through the proxy, unless ``at`` names another address."""
-        trust = ssl.create_default_context(cafile=self.folder / "tls" / "authority.pem")
+        trust = ssl.create_default_context(cafile=self.folder / "tls" / "ca.pem")
         token = (self.folder / "tokens" / "admin").read_text().strip()
         with httpx.Client(verify=trust, trust_env=False, timeout=60) as client:
             url = (at or self.site.shell.variables["HUB_URL"]) + path
@@ -95,7 +95,7 @@ class Hub:
             COLLEGIUM_URL=self.site.shell.variables["HUB_URL"],
             COLLEGIUM_TOKEN_FILE=str(self.folder / "tokens" / "admin"),
             COLLEGIUM_DEPLOYMENT_FILE=str(self.folder / "deployment.json"),
-            COLLEGIUM_CA_FILE=str(self.folder / "tls" / "authority.pem"),
+            COLLEGIUM_CA_FILE=str(self.folder / "tls" / "ca.pem"),
         )
         return json.loads(said[said.rindex('{"ok"') :])["data"]
 

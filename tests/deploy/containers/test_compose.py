@@ -120,7 +120,7 @@ def test_each_part_of_the_hub_has_only_its_own_secrets(hub: Hub, at_hub: Shell) 
         "superlink/superexec.secret": {"superlink"},
         "tls/superlink.key": {"superlink"},
         "tls/hub.key": {"proxy"},
-        "tls/authority.key": set(),
+        "tls/ca.key": set(),
         "tokens/admin": set(),
     }
     secrets = {name: (hub.folder / name).read_bytes() for name in expected}
@@ -151,7 +151,7 @@ def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: li
 
 def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]) -> None:
     aurora, services = networks[0], ("node", "server", "hospital")
-    (authority_key,) = (aurora.shell.folder / "federation" / "authority").rglob("*.key")
+    (authority_key,) = (aurora.shell.folder / "federation" / "ca").rglob("*.key")
     expected = {
         "node/node.key": {"node"},
         "node/node.toml": {"node"},

@@ -112,7 +112,7 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
         "keys/relayer": workers,
         "tls/superlink.key": {superlink},
         "tls/hub.key": {proxy},
-        "tls/authority.key": set(),
+        "tls/ca.key": set(),
         "tokens/admin": set(),
     }
     known = {name: (hub.folder / name).read_bytes() for name in expected}

@@ -362,7 +362,7 @@ def test_a_supernode_that_ends_is_started_again(consortium: Consortium) -> None:
         ANSWER_TIMEOUT_S,
         "another connection",
     )
-    assert "flower-supernode ended with exit code -9; it is started again" in consortium.rig.log_of(node)
+    assert "flower-supernode exited with code -9; restarting" in consortium.rig.log_of(node)
     assert not consortium.rig.has_ended(node)
 
 
@@ -403,7 +403,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
             consortium.start_node(name)
         until(lambda: "SuperNode ID" in rig.log_of("honest"), ANSWER_TIMEOUT_S, "the honest node")
         until(lambda: "SuperNode ID" in rig.log_of("thief"), ANSWER_TIMEOUT_S, "the thief")
-        until(lambda: "it is started again" in rig.log_of("stranger"), ANSWER_TIMEOUT_S, "a refusal")
+        until(lambda: "; restarting in" in rig.log_of("stranger"), ANSWER_TIMEOUT_S, "a refusal")
         task = consortium.open_round()
 
         rig.submit(task, 1)

@@ -17,6 +17,7 @@ import pytest
 from eth_account import Account
 from typer.testing import CliRunner
 
+from collegium.system.files import write_private
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
@@ -30,7 +31,7 @@ from tests.support.node_settings import set_settings
 from tier_global.cli.main import app
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.flower.bundle import installed_bundle
-from tier_global.keys import create_key, write_private
+from tier_global.keys import create_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.factory import open_node_database

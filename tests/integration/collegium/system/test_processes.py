@@ -29,7 +29,7 @@ import os, sys, time
 from pathlib import Path
 from collegium.system.processes import ProcessTree
 parent = os.getppid() if "exit" in sys.argv else None
-tree = ProcessTree.guard(exit_with_parent=parent, scratch_folder=Path(sys.argv[1]))
+tree = ProcessTree.create(exit_with_parent=parent, scratch_folder=Path(sys.argv[1]))
 for _ in range(2):
     tree.start([sys.executable, "-c", {DAEMON!r}], start_new_session=True)
 while len(tree.members()) < 4:
@@ -47,7 +47,7 @@ while os.getppid() == parent:
     time.sleep(0.01)
 from collegium.system.processes import ParentExitedError, ProcessTree
 try:
-    ProcessTree.guard(exit_with_parent=parent)
+    ProcessTree.create(exit_with_parent=parent)
 except ParentExitedError as gone:
     pathlib.Path(sys.argv[1], "said").write_text(str(gone))
 """
@@ -121,12 +121,12 @@ def scratch(tmp_path: Path) -> Path:
 
 
 def test_leaving_the_with_ends_daemons_in_their_own_sessions() -> None:
-    with ProcessTree.guard() as tree:
+    with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON], start_new_session=True)
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
         assert sorted(tree.members()) == sorted(marked(tree.identity))
     assert marked(tree.identity) == []
-    assert not tree.guarded
+    assert not tree.has_watchdog
 
 
 def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
@@ -138,7 +138,7 @@ def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
         "print('ready', flush=True)\n"
         "time.sleep(600)"
     )
-    with ProcessTree.guard(grace_seconds=DEADLINE_SECONDS) as tree:
+    with ProcessTree.create(grace_seconds=DEADLINE_SECONDS) as tree:
         daemon = tree.start([sys.executable, "-c", polite], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
@@ -166,7 +166,7 @@ def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
         "print('ready', flush=True)\n"
         "time.sleep(600)"
     )
-    with ProcessTree.guard(grace_seconds=DEADLINE_SECONDS) as tree:
+    with ProcessTree.create(grace_seconds=DEADLINE_SECONDS) as tree:
         daemon = tree.start([sys.executable, "-c", stubborn], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
@@ -200,12 +200,12 @@ def test_when_the_supervisor_is_killed_the_guardian_ends_the_tree(scratch: Path)
 
 
 def test_when_the_guardian_is_killed_the_supervisor_knows_and_can_still_stop() -> None:
-    with ProcessTree.guard() as tree:
+    with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON])
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
-        assert tree.guarded
-        tree._guardian.kill()
-        wait_until(lambda: not tree.guarded, "the death is noticed")
+        assert tree.has_watchdog
+        tree._watchdog.kill()
+        wait_until(lambda: not tree.has_watchdog, "the death is noticed")
     assert marked(tree.identity) == []
 
 
@@ -227,7 +227,7 @@ def test_a_parent_that_died_before_the_tree_was_asked_for_is_noticed(scratch: Pa
     parent.kill()
     parent.wait()
     wait_until(lambda: not is_alive(supervisor), "the supervisor has ended")
-    assert (scratch / "said").read_text() == f"the process {parent.pid} that asked for this one is gone"
+    assert str(parent.pid) in (scratch / "said").read_text()
 
 
 def test_the_command_follows_its_parent_while_it_imports() -> None:
@@ -239,7 +239,7 @@ def test_the_command_follows_its_parent_while_it_imports() -> None:
 
 @pytest.mark.parametrize("pid", [pytest.param(os.getpid(), id="own"), 1, (1 << 22) - 1, 1 << 40, 0, -1])
 def test_only_the_parent_itself_is_followed(pid: int) -> None:
-    script = f"from collegium.system.processes import ProcessTree; ProcessTree.guard(exit_with_parent={pid})"
+    script = f"from collegium.system.processes import ProcessTree; ProcessTree.create(exit_with_parent={pid})"
     # Started by a process between, so that even this test's own id is not the parent's.
     between = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {script!r}])"
     done = subprocess.run(
@@ -249,7 +249,7 @@ def test_only_the_parent_itself_is_followed(pid: int) -> None:
 
 
 def test_an_outer_tree_ends_an_inner_one_with_its_supervisor(scratch: Path) -> None:
-    with ProcessTree.guard() as outer:
+    with ProcessTree.create() as outer:
         supervisor = outer.start(
             [sys.executable, "-c", SUPERVISOR, str(scratch)],
             env=os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)},
@@ -264,9 +264,9 @@ def test_an_outer_tree_ends_an_inner_one_with_its_supervisor(scratch: Path) -> N
 
 
 def test_ending_the_inner_tree_spares_the_outer_one() -> None:
-    with ProcessTree.guard() as outer:
+    with ProcessTree.create() as outer:
         bystander = outer.start([sys.executable, "-c", "import time; time.sleep(600)"])
-        with ProcessTree.guard() as inner:
+        with ProcessTree.create() as inner:
             inner.start([sys.executable, "-c", "import time; time.sleep(600)"], env=outer.environment())
             wait_until(lambda: len(inner.members()) == 1, "the inner process runs")
             assert len(outer.members()) == 2

@@ -143,7 +143,7 @@ def test_what_ends_is_said_weeks_before(
     around: Around, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig, now_unix_s = around.rig, SystemClock().now_unix_s()
-    ensure_ca(authority := tmp_path / "authority.pem")
+    ensure_ca(authority := tmp_path / "ca.pem")
     rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
     around.settings = around.settings.model_copy(update={"ca_file": authority, "artifact_quota_bytes": 2000})
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s, 29

@@ -60,7 +60,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     authority = provision.read_ca_fingerprint(node.with_name("authority"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
     assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
-    init += ["--data-folder", tmp_path, "--authority"]
+    init += ["--data-folder", tmp_path, "--ca-fingerprint"]
     assert "authority" in words_of(command(hospital_cli.app, *init, "12:34"))
     asked = data_of(command(hospital_cli.app, *init, NOBODYS))
     assert data_of(command(hospital_cli.app, *init, authority)) == asked

@@ -11,7 +11,7 @@ from deploy.hub.certificates import ensure_ca, ensure_certificate, find_tls_prob
 
 def made(folder: Path, host: str = "hub.example.org") -> tuple[Path, Path, Path]:
     """Certificate, key and authority."""
-    authority, certificate = folder / "authority.pem", folder / "hub.pem"
+    authority, certificate = folder / "ca.pem", folder / "hub.pem"
     ensure_ca(authority)
     ensure_certificate(certificate, (host,), authority)
     return certificate, key_path(certificate), authority
