@@ -1,4 +1,4 @@
-"""TRL's SFTTrainer on a hospital's records, from the adapter that the round begins with."""
+"""A Collegium trainer plugin that fine-tunes with TRL's `SFTTrainer`."""
 
 import os
 
@@ -17,7 +17,7 @@ from tier_local.training.trainers import TrainingContext
 
 
 def train(context: TrainingContext) -> Tensors:
-    """The adapter after the task's steps."""
+    """Train from the round's parent adapter for the task's number of steps; return the new adapter."""
     training = context.spec.training
     os.environ["TOKENIZERS_PARALLELISM"] = "false"
     torch.set_num_threads(context.threads)
@@ -45,7 +45,7 @@ def train(context: TrainingContext) -> Tensors:
             report_to="none",
             disable_tqdm=True,
             logging_strategy="no",
-            # The records are tokens already, so that TRL has nothing to prepare and to keep.
+            # The examples are already tokenized, so TRL has nothing to prepare or cache.
             dataset_kwargs={"skip_prepare_dataset": True},
             max_steps=training.steps,
             per_device_train_batch_size=micro_batch,
@@ -61,7 +61,7 @@ def train(context: TrainingContext) -> Tensors:
 
 
 def in_memory(context: TrainingContext) -> Dataset:
-    """The records' tokens; what is not to be learnt has the label −100. Nothing is written to a disk."""
+    """Build an in-memory dataset of `input_ids` and `labels`, with -100 outside the loss mask."""
     return Dataset.from_dict(
         {
             "input_ids": [example.input_ids.tolist() for example in context.examples],
@@ -74,11 +74,11 @@ def in_memory(context: TrainingContext) -> Dataset:
 
 
 class Progress(TrainerCallback):
-    """Lets the hospital's policy look after every step; a refusal there ends the training."""
+    """Reports each step to Collegium, which stops training if the hospital's policy requires it."""
 
     def __init__(self, context: TrainingContext) -> None:
         self.context = context
 
     def on_step_end(self, args, state, control, **_):  # type: ignore[no-untyped-def]
-        """TRL calls this."""
+        """Report the finished step."""
         self.context.progress(state.global_step, state.max_steps)

@@ -1,5 +1,5 @@
-"""The model and the records: everything that learns or measures, and nothing that knows a federation.
+"""Training and evaluation of adapters on one machine, independent of NVFlare.
 
-``model_cache`` finds a base model, ``language_model`` computes with it, ``encoding`` makes tokens of records,
-``learner`` trains and measures. What runs them at a hospital is ``tier_local.job.trainer``.
+`model_cache` stores base models, `language_model` loads and runs them, `encoding` tokenizes records, and
+`learner` trains and evaluates adapters. `tier_local.job.trainer` calls this package at a hospital.
 """

@@ -1,7 +1,7 @@
-"""Which class of transformers loads a base model.
+"""Selection of the Transformers auto class that loads a base model.
 
-Of the models that read pictures too, transformers counts some as causal language models (Gemma 3) and others
-not (Mistral Small 3.1). Given text alone, both are one.
+Transformers registers some vision-language models as causal language models (Gemma 3) and others not (Mistral
+Small 3.1). With text-only input, both kinds behave as one.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ AutoClassName = Literal["AutoModelForCausalLM", "AutoModelForImageTextToText"]
 
 
 def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
-    """The name of the class that loads a model of this configuration.
+    """Return the name of the `AutoModel…` class that loads a model with this configuration.
 
     Raises:
-        InvalidInputError: the model is no causal language model, and has none in it.
+        InvalidInputError: The model neither is nor contains a causal language model.
     """
     from transformers.models.auto.modeling_auto import (
         MODEL_FOR_CAUSAL_LM_MAPPING,

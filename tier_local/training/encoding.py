@@ -1,14 +1,15 @@
-"""From records to tokens: the chat template around them, and which tokens are to be learnt.
+"""Tokenization of records: chat templates, loss masks and batch collation.
 
-Learnt is what the template adds after the generation prompt: the answer, and the token that ends it. So the
-model is asked in training just as it will be asked in use. Text of a record is only ever text: where it has
-the letters of a control token (``<|im_end|>`` in a doctor's note), it is cut within, so that no control token
-comes of them.
+The loss mask covers what the template adds after the generation prompt: the completion and its end-of-turn
+token. The model is therefore prompted the same way in training and in inference.
 
-Rows are padded on the right: attention is causal, so a pad never reaches a real token, and no attention mask
-is needed.
+Record text never produces control tokens. Where a note contains `<|im_end|>`, for example, the string is
+split and its two parts are tokenized separately.
 
-Shapes: B records of a batch, T tokens of its longest row.
+Batches are padded on the right. Attention is causal, so padding never affects a real token and no attention
+mask is needed.
+
+Shapes: B batch size, T sequence length.
 """
 
 from __future__ import annotations
@@ -34,19 +35,26 @@ if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
 PAD = -1
-"""No token, so that nobody computes one."""
+"""Padding value. It is not a valid token id, so that packing can skip these positions."""
 _SPLIT_MARKER = "\ufdd0"
-"""Stands where a text is cut; Unicode has it as a noncharacter, for use inside programs."""
+"""Marks where text is split for tokenization. A Unicode noncharacter, reserved for internal use."""
 _DATE = "2026-01-01"
 _FIXED_DATE_MACRO = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
-"""Some templates write today's date; every day's training and every voter shall see the same text."""
+"""Pins the date that some templates insert, so that every site renders the same text on every day."""
 _DISABLE_THINKING = "{% set enable_thinking = false %}"
 _PROBE = "x"
 
 
 @dataclass(frozen=True, eq=False)
 class Example:
-    """A record as tokens. ``loss_mask`` says of each whether it is to be learnt; of a question none is."""
+    """One tokenized record.
+
+    Attributes:
+        input_ids: Token ids, int32 `(T,)`.
+        loss_mask: True for the tokens that count towards the loss, bool `(T,)`. All False in a classification
+            task, where the example holds only the prompt.
+        stratum: Index of the record's stratum, which in a classification task is its label.
+    """
 
     input_ids: NDArray[np.int32]
     loss_mask: NDArray[np.bool_]
@@ -55,16 +63,16 @@ class Example:
 
 @dataclass(frozen=True)
 class EncodedDataset:
-    """The records that fit, as tokens and as they were, and how many were left out as too long."""
+    """The examples of a dataset, the records they came from, and the number skipped as too long."""
 
     examples: list[Example]
     records: list[Record]
     completion_lengths: list[int]
-    """Of each record's own answers, what was cut off included."""
+    """Completion tokens of each record, before truncation."""
     too_long: int
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
-        """Without those that are not permitted, which count as too long."""
+        """Keep the examples for which `permitted` is true, and count the others as too long."""
         kept = [index for index, is_permitted in enumerate(permitted) if is_permitted]
         return EncodedDataset(
             examples=[self.examples[index] for index in kept],
@@ -76,7 +84,14 @@ class EncodedDataset:
 
 @dataclass(frozen=True, eq=False)
 class Batch:
-    """Token rows for one pass: ``tokens`` and ``loss_mask`` (B, T), ``strata`` and ``last`` positions (B)."""
+    """Right-padded examples for one forward pass.
+
+    Attributes:
+        input_ids: Token ids, padded with `PAD`, int64 `(B, T)`.
+        loss_mask: True for the tokens that count towards the loss, bool `(B, T)`.
+        last_positions: Position of each row's last real token, int64 `(B,)`.
+        strata: Stratum index of each row, int64 `(B,)`.
+    """
 
     input_ids: NDArray[np.int64]
     loss_mask: NDArray[np.bool_]
@@ -85,7 +100,7 @@ class Batch:
 
     @classmethod
     def collate(cls, examples: Sequence[Example]) -> Batch:
-        """The examples padded to the longest of them."""
+        """Pad the examples to the length of the longest, and stack them."""
         lengths = [len(example.input_ids) for example in examples]
         input_ids_BT = np.full((len(examples), max(lengths)), PAD, dtype=np.int64)
         loss_mask_BT = np.zeros(input_ids_BT.shape, dtype=np.bool_)
@@ -101,10 +116,11 @@ class Batch:
 
 
 def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
-    """The tokenizer of the base model in ``folder``.
+    """Load the tokenizer of the base model in `folder`, with truncation and padding disabled.
 
     Raises:
-        InvalidInputError: transformers cannot read it, or it does not say where its tokens lie in a text.
+        InvalidInputError: Loading fails, or it is not a fast tokenizer, which is needed for character
+            offsets.
     """
     from transformers import AutoTokenizer
 
@@ -112,7 +128,7 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
         tokenizer = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
         if tokenizer.chat_template is None:
             _load_processor_template(tokenizer, folder / PROCESSOR_TEMPLATE_FILE)
-    except Exception as error:  # The library tokenizers has no errors of its own.
+    except Exception as error:  # `tokenizers` raises plain Exception.
         reason = next(iter(str(error).splitlines()), type(error).__name__)
         raise InvalidInputError(f"the base model's tokenizer cannot be read: {reason}") from error
     if not tokenizer.is_fast:
@@ -125,21 +141,23 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
 
 
 def _load_processor_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> None:
-    """Some models that read pictures too have their template only in this file, which no tokenizer reads."""
+    """Load the processor's template file, the only place where some vision-language models have one."""
     if not file.is_file():
         return
     template = json.loads(file.read_bytes())["chat_template"]
     probe = [{"role": "user", "content": _SPLIT_MARKER}]
-    # Those that want a list of parts drop a plain text without a word.
+    # Templates that expect a list of content parts silently drop a plain string.
     if _SPLIT_MARKER in tokenizer.apply_chat_template(probe, chat_template=template, tokenize=False):
         tokenizer.chat_template = template
 
 
 def get_chat_template(tokenizer: PreTrainedTokenizerFast) -> str:
-    """The model's chat template, for answers alone: where a model can think first, records have no thoughts.
+    """Return the tokenizer's chat template, with thinking mode disabled if it has one.
+
+    Records contain no reasoning traces, so the model must complete a prompt directly.
 
     Raises:
-        InvalidInputError: it has none.
+        InvalidInputError: The tokenizer has no chat template, or several and no default.
     """
     if tokenizer.chat_template is None:
         raise InvalidInputError(
@@ -155,9 +173,9 @@ def get_chat_template(tokenizer: PreTrainedTokenizerFast) -> str:
 
 
 def get_control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
-    """The tokens that are no text, the longest first.
+    """Return the added tokens that are markup rather than text, longest first.
 
-    Words can be added to a vocabulary too, such as those of a profession; they are text.
+    Ordinary words that were added to the vocabulary, such as medical terms, are not included.
     """
     added = tokenizer.added_tokens_decoder.values()
     names = (str(token) for token in added if token.special or not str(token).strip()[:1].isalnum())
@@ -165,10 +183,18 @@ def get_control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
 
 
 class Encoder:
-    """Encodes records of one task with the base model's tokenizer and template."""
+    """Tokenizer for the records of one task; applies the chat template and builds loss masks.
+
+    Args:
+        tokenizer: The base model's tokenizer.
+        data: The `data` section of the task spec.
+
+    Raises:
+        InvalidInputError: The template or tokenizer cannot represent the task's prompts, labels or
+            completions.
+    """
 
     def __init__(self, tokenizer: PreTrainedTokenizerFast, data: ChatData | ChoicesData) -> None:
-        """Raises InvalidInputError when the template cannot ask what the task asks."""
         self._tokenizer, self._data = tokenizer, data
         self._template = (
             _FIXED_DATE_MACRO + get_chat_template(tokenizer) if data.template == "model" else None
@@ -181,7 +207,7 @@ class Encoder:
                 'the base model\'s chat template leaves out texts; the task\'s data needs "template": "plain"'
             )
         self.label_token_ids: tuple[tuple[int, ...], ...] = ()
-        """The tokens of each label, for a task of choices."""
+        """Token ids of each label in a classification task; empty in a chat task."""
         if isinstance(data, ChoicesData):
             self.label_token_ids = self._encode_labels(data)
         elif self.end_of_turn_token_id is None:
@@ -196,16 +222,16 @@ class Encoder:
         check_cancelled: Callable[[], None] = lambda: None,
         on_unusable: Callable[[str], None] | None = None,
     ) -> EncodedDataset:
-        """Tokenize the records that fit the task.
+        """Tokenize records, truncating or skipping those longer than the task's `max_tokens`.
 
         Args:
             records: Records of the task.
-            keep_going: Called before each record; may raise.
+            check_cancelled: Called before each record; may raise to abort.
             on_unusable: If given, records that the template rejects are skipped, and this is called with the
                 reason for each. The result may then be empty.
 
         Raises:
-            InvalidInputError: Only without ``on_unusable``: the template rejects a record, or all are too long.
+            InvalidInputError: Only without `on_unusable`: the template rejects a record, or all are too long.
         """
         found = EncodedDataset(examples=[], records=[], completion_lengths=[], too_long=0)
         unusable = 0
@@ -229,7 +255,10 @@ class Encoder:
         return replace(found, too_long=len(records) - unusable - len(found.examples))
 
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
-        """The tokens after which the model answers; for a task of choices the last message is the text."""
+        """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.
+
+        In a classification task only the last message is used, as the `{text}` of the task's prompt.
+        """
         if isinstance(self._data, ChoicesData):
             text = self._render_prompt(self._data, messages[-1].content)
         else:
@@ -241,7 +270,7 @@ class Encoder:
 
     @property
     def end_of_turn_token_id(self) -> int | None:
-        """The token with which the template ends an answer; None where nothing does."""
+        """Id of the token that ends an assistant turn, or None if there is none."""
         text = self._append_eos(self._render([_message("user", _PROBE), _message("assistant", _PROBE)]))
         last = int(self._tokenize(text[: self._end_of_turn(text)])[0][-1])
         return last if last in self._tokenizer.added_tokens_decoder else None
@@ -252,7 +281,7 @@ class Encoder:
         return self._encode_chat(record)
 
     def _truncate(self, example: Example) -> Example | None:
-        """The example or its beginning, as the task wants it."""
+        """Apply the task's length limit; return None if the example must be skipped."""
         limit = self._data.max_tokens
         if len(example.input_ids) <= limit:
             return example
@@ -260,7 +289,7 @@ class Encoder:
         return cut if self._data.too_long == "cut" and cut.loss_mask.any() else None
 
     def _encode_chat(self, record: Record) -> Example:
-        """The record, with each answer learnt that the template leaves as it was when it was given."""
+        """Tokenize a chat, training on each assistant turn that later turns do not re-render."""
         messages = self._with_system([self._escape_control_tokens(message) for message in record.messages])
         full = self._append_eos(self._render(messages))
         spans: list[tuple[int, int]] = []
@@ -294,7 +323,7 @@ class Encoder:
         if len(tokens) > limit:
             if data.too_long == "skip":
                 return None
-            # A token may be many characters, and a character many tokens: the longest beginning that fits.
+            # Characters do not map to tokens one to one, so bisect for the longest prefix that fits.
             characters = bisect_right(range(len(text)), limit, key=lambda length: len(prompt(length))) - 1
             if characters < 1:
                 return None
@@ -305,16 +334,16 @@ class Encoder:
         return self._render(self._prompt_messages(data, text), add_generation_prompt=True)
 
     def _prompt_messages(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
-        # str.replace and not str.format: a text may hold braces.
+        # Not str.format: the prompt may contain other braces.
         prompt = data.prompt.replace("{text}", text)
         return self._with_system([self._escape_control_tokens(Message(role="user", content=prompt))])
 
     def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
-        """Each label's tokens as they follow the question, which ends the same for every record."""
+        """Tokenize each label as a continuation of the prompt, which ends the same for all records."""
         prompt_text = self._render_prompt(data, _PROBE)
         before = self._tokenize(prompt_text)[0].tolist()
         completed = self._render([*self._prompt_messages(data, _PROBE), _message("assistant", _PROBE)])
-        # Some templates put a space before each answer; a word with its space is another token.
+        # Some templates put a space before the completion, which changes the label's first token.
         space = " " if completed.startswith(f"{prompt_text} {_PROBE}") else ""
         answers = []
         for label in (space + label for label in data.completions):
@@ -322,14 +351,14 @@ class Encoder:
             if full[: len(before)] == before:
                 answers.append(tuple(full[len(before) :]))
             else:
-                # The tokenizer would join the two; the model, which has read the question, cannot.
+                # The tokenizer merges across the boundary, but the model has already seen the prompt.
                 answers.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
         if len(set(answers)) != len(answers) or () in answers:
             raise InvalidInputError(
                 "two labels of the task are the same tokens to the base model's tokenizer"
             )
         if any(other[: len(one)] == one for one, other in pairwise(sorted(answers))):
-            # "urgent" is never less likely than "urgent surgery", unless it has to end there.
+            # Without an end token, "urgent" would always be at least as likely as "urgent surgery".
             if self.end_of_turn_token_id is None:
                 raise InvalidInputError(
                     "a label begins another one, and the base model has no token that ends an answer"
@@ -355,9 +384,9 @@ class Encoder:
         try:
             return self._apply_template(messages, add_generation_prompt)
         except Exception as error:
-            # Templates are programs of the models' makers; of what they raise, only the text is known.
+            # Chat templates are third-party code and can raise any exception.
             if messages[0]["role"] == "system" and len(messages) > 1:
-                # Several families have no place for a system message but the first question.
+                # Several templates have no system role: prepend the text to the first user message.
                 first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
                 return self._render([messages[1] | {"content": first}, *messages[2:]], add_generation_prompt)
             raise InvalidInputError(
@@ -375,20 +404,20 @@ class Encoder:
         return rendered
 
     def _append_eos(self, text: str) -> str:
-        """The text with a token after it that ends the answer, where the template has none."""
+        """Append the EOS token unless the text already ends with a control token."""
         ends: str | None = self._tokenizer.eos_token
         if ends is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
             return text
         return text.rstrip("\n") + ends if self._data.template == "plain" else text + ends
 
     def _end_of_turn(self, text: str) -> int:
-        """Where the text's last turn ends: after its last control token, if only space follows."""
+        """Return the offset where the last turn ends, excluding whitespace after its control token."""
         bare = text.rstrip()
         is_ended = any(found.end() == len(bare) for found in self._control.finditer(bare))
         return len(bare) if is_ended else len(text)
 
     def _tokenize(self, text: str) -> tuple[NDArray[np.int32], NDArray[np.int64], NDArray[np.int64]]:
-        """The text's tokens, and where in the text each begins and ends."""
+        """Return the token ids with their start and end character offsets, each of shape `(T,)`."""
         tokens, starts, ends, index = [], [], [], 0
         for segment in text.split(_SPLIT_MARKER):
             encoding = self._tokenizer.backend_tokenizer.encode(segment, add_special_tokens=False)
@@ -408,10 +437,15 @@ def _message(role: str, content: str) -> dict[str, str]:
 def batches_by_length(
     examples: Sequence[Example], batch_tokens: int, group: int = 1
 ) -> Iterator[tuple[list[int], Batch]]:
-    """All examples in batches of like length, each with the places of its rows among ``examples``.
+    """Group examples of similar length into batches under a token budget.
 
-    A batch has at most ``batch_tokens`` tokens, padding included; an example that is longer is alone. Every
-    ``group`` examples are of one record and stay neighbours: they begin alike.
+    Args:
+        examples: The examples to batch.
+        batch_tokens: Maximum tokens per batch, including padding. A longer example is batched alone.
+        group: Number of consecutive examples per record. They stay adjacent, as they share a prefix.
+
+    Yields:
+        The indices of the batch's rows in `examples`, and the batch.
     """
     lengths = np.array([len(example.input_ids) for example in examples]).reshape(-1, group).max(axis=1)
     indices: list[int] = []

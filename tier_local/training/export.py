@@ -1,9 +1,9 @@
-"""A trained adapter as other people's tools want it: a folder that PEFT loads, or one merged model.
+"""Export of a trained adapter as a PEFT folder or as a merged Transformers model.
 
-What makes an answer end goes with it: the chat template as it was in training, and the tokens that end an
-answer in the generation configuration. With others a model is fine in training and babbles in use.
+An export includes the chat template used in training and a generation config with the stop tokens. Without
+them, the model would not stop generating in other tools.
 
-Some models that read pictures too are loaded by other classes than are named here; their cards say by which.
+Some vision-language models load with other classes than those named here; the model card shows which.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ _PROBE = "x"
 
 @dataclass(frozen=True)
 class BaseModelName:
-    """What other machines call the base model: a hub's name with its revision, or a folder."""
+    """Reference to the base model in an export: a Hugging Face Hub id and revision, or a path."""
 
     name: str
     revision: str | None = None
@@ -54,12 +54,18 @@ def export_adapter(
     rounds: int | None,
     folder: Path,
 ) -> None:
-    """Write a folder that ``AutoPeftModelForCausalLM.from_pretrained(folder)`` loads.
+    """Write a folder that `AutoPeftModelForCausalLM.from_pretrained(folder)` loads.
 
-    ``model_folder`` has the base model here; ``rounds`` is for the card.
+    Args:
+        spec: The task that the adapter was trained for.
+        tensors: The adapter's float32 tensors.
+        model_folder: Local folder of the base model.
+        base: Where PEFT will find the base model on other machines.
+        rounds: Number of training rounds, for the model card; None to omit it.
+        folder: Existing output folder.
 
     Raises:
-        InvalidInputError: full fine-tuning has no adapter.
+        InvalidInputError: The task uses full fine-tuning, which has no PEFT adapter.
     """
     if isinstance(spec.adapter, FullFineTuning):
         raise InvalidInputError("full fine-tuning gives a whole model and no adapter; take --merged")
@@ -80,12 +86,19 @@ def export_adapter(
 def export_merged(
     spec: TaskSpec, tensors: Tensors, model_folder: Path, rounds: int | None, folder: Path
 ) -> None:
-    """Write one model, adapter included, that ``AutoModelForCausalLM.from_pretrained(folder)`` loads.
+    """Merge the adapter into the base model, and save it for `AutoModelForCausalLM.from_pretrained`.
 
-    Its precision is that in which the base model was published.
+    The merged weights keep the dtype in which the base model was published.
+
+    Args:
+        spec: The task that the adapter was trained for.
+        tensors: The adapter's float32 tensors.
+        model_folder: Local folder of the base model.
+        rounds: Number of training rounds, for the model card; None to omit it.
+        folder: Existing output folder.
 
     Raises:
-        InvalidInputError: the adapter's method puts something before the records, and changes no weights.
+        InvalidInputError: The task uses prompt or prefix tuning, which cannot be merged.
     """
     if isinstance(spec.adapter, PromptTuning | PrefixTuning):
         raise InvalidInputError(
@@ -110,25 +123,25 @@ def export_merged(
 def _build_inference_config(
     spec: TaskSpec, model_folder: Path, published: GenerationConfig
 ) -> tuple[PreTrainedTokenizerFast, GenerationConfig]:
-    """The tokenizer with the chat template, and the generation configuration, as the training asked."""
+    """Return a tokenizer and a generation config that reproduce the prompting used in training."""
     tokenizer = load_tokenizer(model_folder)
     encoder = Encoder(tokenizer, spec.data)
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, spec.data)
     generation = copy.deepcopy(published)
     stop_token_ids = get_stop_token_ids(tokenizer, encoder, published)
-    # To transformers an empty list is an error. A label needs no end.
+    # Transformers rejects an empty list. A classification task may have no stop token.
     generation.eos_token_id = stop_token_ids or None
     generation.pad_token_id = next(
         (token for token in (tokenizer.pad_token_id, *stop_token_ids) if token is not None), None
     )
     generation.max_length = None
-    # A label is learnt without a token that ends it.
+    # Labels are trained without a stop token, so limit generation to the longest one.
     generation.max_new_tokens = max(map(len, encoder.label_token_ids), default=spec.data.max_tokens)
     try:
         generation.validate(strict=True)
     except ValueError:
-        # Many a model was published with a temperature and without the word that says to use it; transformers
-        # does not write such a configuration any more.
+        # Many models were published with sampling parameters but without `do_sample`, which Transformers now
+        # refuses to save.
         generation.do_sample = True
     return tokenizer, generation
 
@@ -141,7 +154,7 @@ def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: ModelCar
 def _build_chat_template(
     tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatData | ChoicesData
 ) -> str:
-    """A chat template with which other tools ask as the training did."""
+    """Return a chat template that makes other tools produce the same tokens as in training."""
     template = (
         get_chat_template(tokenizer)
         if data.template == "model"
@@ -154,16 +167,16 @@ def _build_chat_template(
         return_dict=False,
     )
     first_token = int(encoder.encode_prompt([Message(role="user", content=_PROBE)])[0])
-    # Tools add no beginning to what a template gives; our training does where the tokenizer wants one.
+    # Other tools add no BOS token to a rendered template, but training does if the tokenizer uses one.
     is_missing = first_token == tokenizer.bos_token_id and prompt_ids[:1] != [first_token]
     return "{{ bos_token }}" + template if is_missing else template
 
 
 def _supports_system_role(tokenizer: PreTrainedTokenizerFast) -> bool:
-    """Whether the template has a place for a system message; several families have none."""
+    """Return whether the chat template accepts a system message."""
     messages = [{"role": "system", "content": _PROBE}, {"role": "user", "content": _PROBE}]
     try:
         tokenizer.apply_chat_template(messages, tokenize=False)
-    except Exception:  # Templates are programs of the models' makers, and raise what they like.
+    except Exception:  # Templates are third-party code and can raise anything.
         return False
     return True

@@ -1,8 +1,8 @@
-"""Answers that a model writes itself, the likeliest token at each place (greedy), many at a time.
+"""Batched greedy generation.
 
-Rows are padded on the left, so that all answers begin at the same place.
+Prompts are padded on the left, so that all completions start at the same position.
 
-Shapes: B questions of a batch, T tokens of the longest.
+Shapes: B batch size, T length of the longest prompt.
 """
 
 from __future__ import annotations
@@ -20,14 +20,20 @@ if TYPE_CHECKING:
     from tier_local.training.encoding import Encoder
 
 _BATCH_TOKENS = 16_384
-"""Of questions and answers; what is kept of them takes 4 GB with a model of 7 billion parameters."""
+"""Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
 _BATCH_ROWS = 64
 
 
 def get_stop_token_ids(
     tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: GenerationConfig
 ) -> list[int]:
-    """The tokens after which an answer is over: the template's, the tokenizer's and the model's own."""
+    """Return the sorted ids of all tokens that end a completion.
+
+    Args:
+        tokenizer: Provides the EOS token.
+        encoder: Provides the chat template's end-of-turn token.
+        generation: The model's own generation config, which provides further EOS tokens.
+    """
     configured = generation.eos_token_id
     found = {
         encoder.end_of_turn_token_id,
@@ -38,7 +44,7 @@ def get_stop_token_ids(
 
 
 def greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
-    """How answers are written. What a model's maker recommends for sampling has no part in it."""
+    """Build a config for greedy decoding that overrides the model's own sampling settings."""
     from transformers import GenerationConfig
 
     return GenerationConfig(
@@ -49,7 +55,7 @@ def greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> Generat
         top_k=50,
         repetition_penalty=1.0,
         eos_token_id=list(stop_token_ids),
-        # Any token will do: a pad is never read, and an answer is cut at its end.
+        # Any id works: padding is masked, and completions are cut at their stop token.
         pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
     )
 
@@ -60,7 +66,17 @@ def generate_completions(
     config: GenerationConfig,
     progress: Callable[[int], None] = lambda _done: None,
 ) -> list[list[int]]:
-    """The model's answer to each question as tokens, without the one that ends it. ``config``: ``greedy_config``."""
+    """Generate a completion for each prompt.
+
+    Args:
+        model: A Transformers or PEFT model.
+        prompts: Token ids of each prompt, int32 `(T,)`.
+        config: A config from `greedy_config`.
+        progress: Called after each batch with the number of prompts in it.
+
+    Returns:
+        The token ids of each completion, without the stop token, in the order of `prompts`.
+    """
     completions: list[list[int]] = [[] for _ in prompts]
     for indices in _batch_indices(prompts, config.max_new_tokens):
         input_ids_BT, mask_BT = _left_pad([prompts[index] for index in indices])
@@ -78,7 +94,7 @@ def generate_completions(
 
 
 def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) -> Iterator[list[int]]:
-    """Places of questions of like length, the longest first: what does not fit shows at once."""
+    """Batch prompt indices by length, longest first so that running out of memory shows at once."""
     indices: list[int] = []
     longest = 0
     for index in sorted(range(len(prompts)), key=lambda index: -len(prompts[index])):
@@ -92,6 +108,7 @@ def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) ->
 
 
 def _left_pad(prompts: Sequence[NDArray[np.int32]]) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return `input_ids` and `attention_mask`, both int64 `(B, T)`."""
     shape = (len(prompts), max(map(len, prompts)))
     input_ids_BT, mask_BT = np.zeros(shape, dtype=np.int64), np.zeros(shape, dtype=np.int64)
     for row, prompt in enumerate(prompts):

@@ -1,10 +1,10 @@
-"""A base model at work: any causal language model of transformers, seen as two steps.
+"""Loading of causal language models, and a forward pass that is split before the LM head.
 
-``hidden`` gives the decoder's last hidden states for some tokens; ``logits`` makes of them what the model
-would have answered. Between the two, callers pick the few positions that they need: a vocabulary has 50,000
-to 260,000 entries, and a row of it for every token of a batch would take more memory than the model.
+`hidden_states` runs the decoder and `logits` runs the head. In between, callers select the few positions they
+need: with 50,000 to 260,000 vocabulary entries, logits for a whole batch would take more memory than the
+model.
 
-Shapes: B records, T tokens, H hidden size, N picked positions, V vocabulary.
+Shapes: B batch size, T sequence length, H hidden size, N selected positions, V vocabulary size.
 """
 
 from __future__ import annotations
@@ -30,13 +30,18 @@ _DTYPE = {"float32": torch.float32, "bfloat16": torch.bfloat16, "nf4": torch.bfl
 
 
 def load_model(folder: Path, precision: Precision, device: torch.device) -> PreTrainedModel:
-    """The model in ``folder``, frozen and without dropout, so that training has the same result each time.
+    """Load a base model, frozen and with dropout disabled so that training is deterministic.
 
-    On a CPU its weights are the files' pages, shared by processes.
+    On a CPU the weights are memory-mapped, so processes share them.
+
+    Args:
+        folder: Local folder of the model.
+        precision: Weight format; `nf4` quantizes to 4 bits and computes in bfloat16.
+        device: Device for all weights.
 
     Raises:
-        InvalidInputError: the precision needs a library that is not installed.
-        JobFailedError: a tensor of the model is in none of its files, or has another shape.
+        InvalidInputError: `nf4` is requested and bitsandbytes is not installed.
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     from transformers import AutoConfig
 
@@ -49,16 +54,16 @@ def load_model(folder: Path, precision: Precision, device: torch.device) -> PreT
 
 
 def load_model_as_stored(folder: Path) -> PreTrainedModel:
-    """The model in ``folder`` in the files' own precision: whatever that is, it takes no memory but pages.
+    """Load a frozen model on the CPU in its checkpoint's dtype, so that it stays memory-mapped.
 
     Raises:
-        JobFailedError: a tensor of the model is in none of its files, or has another shape.
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     return _from_pretrained(folder, dtype="auto", device_map={"": "cpu"})
 
 
 def _disable_dropout(config: PretrainedConfig) -> None:
-    """Families have a dozen names for it (``resid_pdrop``, ``attention_dropout``), in parts of parts."""
+    """Zero every dropout rate (`resid_pdrop`, `attention_dropout`, …), in nested configs too."""
     for name, value in list(vars(config).items()):
         if hasattr(value, "to_diff_dict"):
             _disable_dropout(value)
@@ -70,7 +75,7 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     import transformers
     from transformers.utils.logging import disable_progress_bar
 
-    # A command's standard error is for what went wrong.
+    # Keep progress bars out of stderr.
     disable_progress_bar()
     config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     model: PreTrainedModel
@@ -80,7 +85,7 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
         trust_remote_code=False,
         use_safetensors=True,
         output_loading_info=True,
-        # Told below, in a sentence.
+        # Mismatches are reported below, with a shorter message.
         ignore_mismatched_sizes=True,
         **options,
     )
@@ -94,17 +99,19 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     model.requires_grad_(False)
     model.eval()
     for layer in model.modules():
-        # On processors with AVX-512 BF16, bitsandbytes repacks a layer at its first use without a gradient,
-        # into a form that is for answering only, and that not every shape has.
+        # On CPUs with AVX-512 BF16, bitsandbytes repacks a layer on its first no-grad call into an
+        # inference-only layout, which does not support every shape.
         if hasattr(layer, "support_avx512bf16_for_cpu"):
             setattr(layer, "support_avx512bf16_for_cpu", False)  # noqa: B010 (no attribute of a Module)
     return model
 
 
 class LanguageModel:
-    """A model whose forward pass is split behind its decoder.
+    """A causal language model whose decoder and LM head run separately.
 
-    ``module`` is what is called with tokens: the model itself, or PEFT's wrapping of it.
+    Args:
+        model: The Transformers model.
+        module: The module to call with input ids, such as a PEFT wrapper. Defaults to `model`.
     """
 
     def __init__(self, model: PreTrainedModel, module: nn.Module | None = None) -> None:
@@ -112,7 +119,7 @@ class LanguageModel:
         self._module = model if module is None else module
         self._decoder = model.get_decoder()
         if self._decoder is model:
-            # Llama 4 looks for it by another name than it has.
+            # Llama 4's `get_decoder` looks up the wrong attribute.
             self._decoder = getattr(model, "model", model)
         if self._decoder is model:
             raise InvalidInputError(f"a {model.config.model_type} has no decoder apart from its output layer")
@@ -120,12 +127,19 @@ class LanguageModel:
         self._max_packed_tokens = 0
 
     def enable_packing(self) -> None:
-        """From now on read rows that begin alike as one, if this model can."""
+        """Compute prefixes that rows share only once (see `packing`), if the model supports it."""
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
     def hidden_states(self, input_ids_BT: Tensor) -> Tensor:
-        """The decoder's last hidden states, ``(B, T, H)``; behind a row's end (tokens below 0), any."""
+        """Run the decoder.
+
+        Args:
+            input_ids_BT: Right-padded token ids, int64; negative values are padding.
+
+        Returns:
+            The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
+        """
         hidden_size = self._model.config.get_text_config().hidden_size
         packed = packing.PackedBatch.of(input_ids_BT, hidden_size, self._max_packed_tokens)
         if packed is None:
@@ -139,24 +153,27 @@ class LanguageModel:
         except _DecoderFinished as end:
             self._output_type = type(end.output)
             hidden_BTH: Tensor = end.output.last_hidden_state
-            # Learnt embeddings in front of a record (prompt tuning) are no tokens of it.
+            # Drop the virtual tokens that prompt tuning prepends.
             return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
         finally:
             hook.remove()
         raise RuntimeError("the forward pass ended without a call of the decoder")
 
     def logits(self, hidden_NH: Tensor) -> Tensor:
-        """What the model says at these positions, ``(N, V)``, scaled and capped as the model does it."""
+        """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
+
+        Includes the model's own logit scaling and soft-capping. Call `hidden_states` at least once before.
+        """
         assert self._output_type is not None, "hidden comes first"
         with self._stub_decoder(self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))):
-            # The decoder does not look at the token; the model asks for one.
+            # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
             logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
         return logits_NV
 
     @contextmanager
     def _stub_decoder(self, output: object) -> Iterator[None]:
-        # An attribute of the instance goes before the method of its class, for as long as it is there.
+        # The instance attribute shadows the class's method until it is deleted.
         self._decoder.forward = lambda *_args, **_options: output
         try:
             yield
@@ -165,7 +182,7 @@ class LanguageModel:
 
 
 class _DecoderFinished(Exception):
-    """No error: carries the decoder's answer out of the forward pass, so that no logits are made."""
+    """Control flow, not an error: leaves the forward pass before the LM head runs."""
 
     def __init__(self, output: Any) -> None:
         super().__init__()

@@ -1,6 +1,6 @@
-"""The model at work: train one adapter, or measure several on the same records. Knows no federation.
+"""The built-in training loop, and evaluation of several adapters on the same examples.
 
-Shapes: B records of a batch, T tokens, H hidden size, N positions that answer, V vocabulary.
+Shapes: B batch size, T sequence length, H hidden size, N target positions, V vocabulary size, S labels.
 """
 
 from __future__ import annotations
@@ -35,48 +35,66 @@ from tier_local.training.scoring import StratumSums, clip_losses
 from tier_local.training.shared_blocks import SharedBlocks
 
 _EVAL_BATCH_TOKENS = 2048
-"""In a batch: a GPU wants much at once, and of rows that begin alike more are read as one."""
+"""Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
 _LOGITS_CHUNK_SIZE = 64
-"""So many positions get their logits at a time: with a vocabulary of 250,000 they take 64 MB."""
+"""Positions per call of the LM head. With a vocabulary of 250,000, their logits take 64 MB."""
 _LENGTH_POOL_BATCHES = 8
-"""So many batches of shuffled examples are sorted by length before they are cut apart."""
+"""Number of batches whose shuffled examples are sorted by length together."""
 _MIN_LR_RATIO = 0.1
-"""What a falling learning rate comes down to."""
+"""Final learning rate of a decaying schedule, as a fraction of the peak."""
 _MAX_GRADIENT_NORM = 1e15
-"""A gradient above this has diverged. The norm of 4,096 smaller ones together is still finite in float32."""
+"""A larger gradient counts as diverged. The sum of 4,096 smaller ones has a finite float32 norm."""
 
 ProgressCallback = Callable[[int, int], None]
-"""Told (done, total) after every step or batch, and before every part of a batch that is computed alone."""
+"""Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
 
 
 @dataclass(frozen=True)
 class TrainedAdapter:
-    """An adapter after training; the mean clipped loss per record of its first and last steps (nats)."""
+    """A trained adapter with its training metrics.
+
+    The two losses are the mean clipped loss per example, in nats, over the first and the last quarter of the
+    steps.
+    """
 
     tensors: dict[str, FloatArray]
     first_loss_nats: float
     last_loss_nats: float
     trained_tokens: int
-    """How many answer tokens the steps learnt from, repetitions counted."""
+    """Number of completion tokens trained on, counting repetitions."""
     records_per_loss: int
     """Distinct records behind the first or the last loss, whichever has fewer."""
     dropped_examples: int
-    """How often an example was left out of a step because its gradient diverged."""
+    """Number of times an example was dropped from a step because its gradient diverged."""
 
 
 @dataclass(frozen=True, eq=False)
 class PerExampleMetrics:
-    """One adapter on some records, in their order: the losses (nats), and whether the answers are right."""
+    """One adapter's results for each example, in input order.
+
+    Attributes:
+        losses_nats: Unclipped loss, float64 `(B,)`. May be NaN or infinite.
+        is_correct: Whether the most likely label, or every most likely token, is the target; bool `(B,)`.
+    """
 
     losses_nats: NDArray[np.float64]
     is_correct: NDArray[np.bool_]
 
 
 class Learner:
-    """A base model with the task's adapter in it, on the best device there is, loaded once."""
+    """Trains and evaluates adapters on one base model, which it loads once, on a GPU if there is one.
+
+    Enables PyTorch's deterministic algorithms for the whole process.
+
+    Args:
+        model_folder: Local folder of the base model.
+        spec: The task.
+        encoder: The task's encoder, which provides the label tokens.
+        threads: Number of CPU threads for PyTorch.
+    """
 
     def __init__(self, model_folder: Path, spec: TaskSpec, encoder: Encoder, threads: int) -> None:
-        # cuBLAS is deterministic only with a workspace of fixed size, told before its first use.
+        # cuBLAS is deterministic only with a fixed workspace size, set before its first use.
         os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
         torch.set_num_threads(threads)
         torch.use_deterministic_algorithms(True)
@@ -99,10 +117,17 @@ class Learner:
         round_number: int,
         progress: ProgressCallback,
     ) -> TrainedAdapter:
-        """Train from ``parent`` for the task's number of steps; the same arguments give the same bytes.
+        """Train an adapter with AdamW for one round's steps. Equal arguments give identical weights.
 
-        ``seed`` decides which examples a step sees; nothing else is random. An example whose gradient
-        diverges contributes nothing, and training goes on: a failure would reveal that such a record exists.
+        An example whose gradient diverges is dropped and training continues, because a failure would reveal
+        that such a record exists.
+
+        Args:
+            parent: The adapter to start from.
+            examples: The training examples.
+            seed: Seed for the batch order, the only source of randomness.
+            round_number: The round, from 1. Sets the position in the learning rate schedule.
+            progress: Called with `(steps done, total steps)`.
         """
         training = self._spec.training
         self._adapter.load(parent)
@@ -117,8 +142,8 @@ class Learner:
         first_rows: set[Example] = set()
         last_rows: set[Example] = set()
         trained_tokens = dropped = 0
-        # Blocks are computed a second time only in the model's training mode; nothing else differs, since
-        # there is no dropout.
+        # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
+        # else.
         self._adapter.module.train(training.gradient_checkpointing)
         for step in range(training.steps):
             for group in optimizer.param_groups:
@@ -140,7 +165,7 @@ class Learner:
                 last_rows.update(batch)
             progress(step + 1, training.steps)
         self._adapter.module.eval()
-        # Gradients and moments are three times as large as what was trained.
+        # Free the gradients and Adam moments, which are three times the adapter's size.
         optimizer.zero_grad(set_to_none=True)
         optimizer.state.clear()
         return TrainedAdapter(
@@ -159,11 +184,13 @@ class Learner:
         progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
-        """Sum each adapter's clipped losses per stratum. No record changes a sum by more than the clip value.
+        """Evaluate adapters and return each one's clipped losses, summed per stratum.
+
+        No record changes a sum by more than the clip value.
 
         Args:
-            adapters: The adapters by name; None is the base model alone.
-            examples: At least one record.
+            adapters: The adapters by name; None is the plain base model.
+            examples: At least one example.
             progress: Called between batches.
             is_pooled: For each example, whether it goes into the pool instead of its stratum. Default: none.
         """
@@ -194,9 +221,13 @@ class Learner:
         *,
         separately: bool = False,
     ) -> dict[str, PerExampleMetrics]:
-        """Return each adapter's raw loss on every example, maybe not finite; None is the base model alone.
+        """Evaluate adapters and return each one's loss and correctness for every example.
 
-        With ``separately``, no two examples share a batch.
+        Args:
+            adapters: The adapters by name; None is the plain base model.
+            examples: At least one example.
+            progress: Called between batches.
+            separately: Never put two examples into one batch.
         """
         rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
         rows_per_example = len(rows) // len(examples)
@@ -204,7 +235,7 @@ class Learner:
         done, loaded = 0, None
         with torch.inference_mode():
             shared = self._shared_blocks(rows) if len(adapters) > 1 else None
-            # Where they share nothing, each adapter is put in once and not for every batch.
+            # Without shared blocks, load each adapter once instead of once per batch.
             groups = [[name] for name in adapters] if shared is None else [list(adapters)]
             part = rows_per_example if separately else len(rows)
             batches = (
@@ -237,17 +268,17 @@ class Learner:
         }
 
     def with_adapter(self, tensors: Tensors | None) -> torch.nn.Module:
-        """The model with this adapter in it, or alone, for what needs more than losses: writing answers."""
+        """Load an adapter (None disables it) and return the model, for example for generation."""
         self._adapter.load(tensors)
         return self._adapter.module
 
     def _add_gradients(
         self, examples: Sequence[Example], step_tokens: int, check_cancelled: Callable[[], None]
     ) -> NDArray[np.float64]:
-        """Add the examples' gradients, and return each example's mean loss per answer token.
+        """Accumulate the examples' gradients, and return each example's mean loss per target token.
 
-        Each of the step's ``step_tokens`` answer tokens counts the same, in whichever part of the batch it is
-        computed. ``check_cancelled`` is called before each part: a task may ask for batches that take hours.
+        The loss is divided by `step_tokens`, so every token weighs the same in any micro-batch.
+        `check_cancelled` runs before each micro-batch, because a task may request steps that take hours.
         """
         micro_batch_size = self._spec.training.micro_batch_size or len(examples)
         losses = []
@@ -256,7 +287,7 @@ class Learner:
             batch = Batch.collate(examples[start : start + micro_batch_size])
             target_positions = self._objective.target_positions(batch)
             hidden_NH = _gather(self._model.hidden_states(self._input_ids(batch)), target_positions)
-            # The output layer's gradients are made piece by piece, and come together in these.
+            # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
             leaf_NH = hidden_NH.detach().requires_grad_()
             token_losses = []
             for chunk_NH, chunk_targets_N in _chunks(leaf_NH, self._targets(target_positions)):
@@ -294,7 +325,7 @@ class Learner:
         return losses_B
 
     def _shared_blocks(self, rows: Sequence[Example]) -> SharedBlocks | None:
-        """What computes the lower blocks once, where there are any and this model can be split."""
+        """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
         if self._adapter.first_block == 0:
             return None
         shared = SharedBlocks(self._model, self._blocks, self._adapter.first_block)
@@ -323,7 +354,7 @@ class Learner:
 
 
 class _MetricAccumulator:
-    """What one adapter loses on each row: nats in all, answer tokens, and how many of them it got right."""
+    """One adapter's totals per row: loss in nats, target tokens, and correctly predicted tokens."""
 
     def __init__(self, rows: int) -> None:
         self._nats = np.zeros(rows)
@@ -338,7 +369,7 @@ class _MetricAccumulator:
         np.add.at(self._correct, rows_N, correct_N)
 
     def per_example(self, rows_per_example: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
-        """Rows put together to records; a label is its stratum's number."""
+        """Reduce rows to examples. With one row per label, take a softmax over the rows' scores."""
         if rows_per_example == 1:
             losses, correct = self._nats / self._input_ids, self._correct == self._input_ids
         else:
@@ -351,7 +382,10 @@ class _MetricAccumulator:
 
 
 def learning_rate(training: Training, step: int) -> float:
-    """The rate at a step of the whole task, counted from 0: up in a line, then by the schedule's shape."""
+    """Return the learning rate at `step`: linear warmup, then constant, linear or cosine decay.
+
+    `step` counts from 0 across all rounds of the task.
+    """
     schedule = training.schedule
     if step < schedule.warmup_steps:
         return training.learning_rate * (step + 1) / schedule.warmup_steps
@@ -364,20 +398,33 @@ def learning_rate(training: Training, step: int) -> float:
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
-    """What decides a hospital's batches: other hospitals and other rounds see another order."""
+    """Derive the seed for a site's batch order, which differs between sites and rounds.
+
+    Args:
+        task_seed: The task's `training.seed`.
+        site: The site's name.
+        parent_digest: Digest of the adapter from which the round starts.
+
+    Returns:
+        A hexadecimal SHA-256 digest.
+    """
     return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}".encode()).hexdigest()
 
 
 def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) -> Iterator[Sequence[Example]]:
-    """Batches for ever: every example once per pass, in an order that ``seed`` decides.
+    """Yield shuffled batches forever, using every example once per epoch.
 
-    Examples of like length share a batch (little padding); which lengths come when stays random. Fewer
-    examples than ``batch_size`` make smaller batches.
+    Examples of similar length are batched together to reduce padding; the order of batches stays random.
+
+    Args:
+        examples: The examples to draw from.
+        batch_size: Examples per batch, capped at `len(examples)`.
+        seed: Seed for shuffling.
     """
     order = random.Random(seed)
     pending: list[Example] = []
     batch_size = min(batch_size, len(examples))
-    # A pool within one pass: sorted by length, the copies of an example would share a batch.
+    # Keep the pool within one epoch, or sorting would put repeats of an example into one batch.
     pool_size = batch_size * min(_LENGTH_POOL_BATCHES, len(examples) // batch_size)
     while True:
         while len(pending) < pool_size:
@@ -391,7 +438,7 @@ def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) ->
 
 def _has_diverged(parameters: Sequence[Tensor]) -> bool:
     norm = torch.nn.utils.get_total_norm([each.grad for each in parameters if each.grad is not None])
-    # Written so that NaN has diverged too.
+    # Negated so that NaN counts as diverged.
     return not float(norm) <= _MAX_GRADIENT_NORM
 
 
@@ -402,6 +449,6 @@ def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
 
 
 def _chunks(hidden_NH: Tensor, targets_N: Tensor) -> Iterator[tuple[Tensor, Tensor]]:
-    """So few positions at a time that their logits take little memory."""
+    """Split the positions into chunks whose logits take little memory."""
     for start in range(0, len(targets_N), _LOGITS_CHUNK_SIZE):
         yield hidden_NH[start : start + _LOGITS_CHUNK_SIZE], targets_N[start : start + _LOGITS_CHUNK_SIZE]

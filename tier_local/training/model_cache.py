@@ -1,9 +1,9 @@
-"""The cache of base models: a folder for each, named by its digest.
+"""The local cache of base models: one folder per model, named by its digest.
 
-Models come into it by ``collegium local model add`` (``model_sources``); a job only looks. A model that a
-Python package carries is also taken when it is first asked for, because that needs no network.
+`collegium local model add` fills the cache, and jobs only read it. The exception is a model from an installed
+Python package, which is added on first use because that needs no network access.
 
-``sources.json`` says which source gave which digest, for those who know a model by its source only.
+`sources.json` maps each source to its digest, for drafts, which name a model only by its source.
 """
 
 import json
@@ -28,19 +28,20 @@ _MAX_NAME_CHARACTERS = 100
 
 
 class _ReadOnlyCacheError(InvalidInputError):
-    """The cache can only be read."""
+    """The cache is not writable."""
 
 
 def model_path(digest: str, cache: Path) -> Path:
-    """Where the model with ``digest`` is, if it is there."""
+    """Return the cache folder for the model with `digest`, whether or not it exists."""
     return cache / digest.removeprefix("0x")
 
 
 def find(wanted: BaseModelSpec, cache: Path) -> Path:
-    """The folder with exactly the model that a task names.
+    """Return the cache folder of a task's base model, after verifying its digest.
 
     Raises:
-        InvalidInputError: it is not there, or one of its files was changed; the message says what to do.
+        ModelNotFoundError: The model is not in the cache.
+        InvalidInputError: Its files do not match the digest.
     """
     folder = model_path(wanted.digest, cache)
     if not folder.is_dir():
@@ -53,7 +54,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
         try:
             found = add(wanted.source, cache)
         except _ReadOnlyCacheError as error:
-            # A deployed site may read the cache and not write to it.
+            # A deployed site may have read-only access to the cache.
             raise missing from error
         if found != wanted.digest:
             raise InvalidInputError(
@@ -64,10 +65,10 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
 
 
 def resolve_digest(source: Source, cache: Path) -> str:
-    """The digest of the model that ``source`` gave; of a package, which it gives now.
+    """Return the digest of the cached model from `source`, adding it first if it is a package.
 
     Raises:
-        InvalidInputError: the cache has none of it.
+        InvalidInputError: The model is not in the cache.
     """
     if (digest := _cached_digest(source, cache)) is not None:
         return digest
@@ -79,14 +80,20 @@ def resolve_digest(source: Source, cache: Path) -> str:
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
-    """Take the model of ``source`` into the cache; its digest. One that is there already stays.
+    """Add a model to the cache, unless it is already there, and return its digest.
 
-    ``folder`` is where a ``FolderSource`` is on this machine. Processes that add at once do so in turn.
+    Concurrent calls are serialized by a file lock.
+
+    Args:
+        source: Where the model comes from.
+        cache: The cache folder.
+        folder: Local path of the model, for a `FolderSource`.
 
     Raises:
-        InvalidInputError: there is no usable model; the message says what is wrong with it.
+        InvalidInputError: The model cannot be fetched or trained, or the source already names a different
+            model.
     """
-    # Before the lock, which a cache that can only be read does not give.
+    # Check before locking, which fails on a read-only cache.
     if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
         return cached_digest
     with _lock(cache):
@@ -94,10 +101,10 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         if folder is None and cached_digest is not None:
             return cached_digest
         digest = _add_atomically(lambda target: fetch(source, folder, target), cache)
-        # The cache may have had this folder already, from another source.
+        # The folder may already have existed, added from another source.
         _require_unchanged(source, digest, cache)
         if cached_digest not in (None, digest):
-            # A draft knows its model by this name only, and would go on with the other one.
+            # Drafts name a model only by its source, so a source must not change its meaning.
             raise InvalidInputError(
                 f"{source} is another model in {cache} already; take this one under a name of its own: "
                 f"collegium local model add folder:NAME --at {folder} --model-cache {cache}"
@@ -107,10 +114,11 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
 
 
 def resolve_source(text: str, cache: Path) -> Source:
-    """The source that a person means: its text, or a model's folder, which is then taken into the cache.
+    """Convert a user's model argument to a source. A path to a model folder is added to the cache.
 
     Raises:
-        InvalidInputError: it is neither, root names another user's folder, or as ``add`` and ``parse_model_name``.
+        InvalidInputError: It is neither a source nor a usable model folder, or root names a folder that
+            another user controls.
     """
     path = Path(text)
     if not path.is_dir():
@@ -126,15 +134,15 @@ def resolve_source(text: str, cache: Path) -> Source:
 
 
 def add_by_name(text: str, cache: Path) -> str:
-    """Take the model that a person means into the cache; its digest. Raises InvalidInputError."""
+    """Add the model that a source string or a folder path names to the cache; return its digest."""
     return add(resolve_source(text, cache), cache)
 
 
 def parse_model_name(text: str, cache: Path) -> Source:
-    """The source that a text names. ``hub:NAME`` is the commit in the cache, or else the hub's newest.
+    """Parse a source string. `hub:NAME` resolves to the cached revision, or else to the latest.
 
     Raises:
-        InvalidInputError: it names none, or the hub does not know the commit.
+        InvalidInputError: The string is not a source, or the Hugging Face Hub lookup fails.
     """
     name = text.removeprefix("hub:")
     if name != text and "@" not in name:
@@ -147,7 +155,7 @@ def parse_model_name(text: str, cache: Path) -> Source:
 
 
 def known_sources(cache: Path) -> dict[str, str]:
-    """The digests of the models in the cache, by their sources as text."""
+    """Return the digest of each cached model, keyed by its source string."""
     try:
         found: dict[str, str] = json.loads((cache / _SOURCES_FILE).read_bytes())
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""The model card of what is taken home: README.md with the front matter that model hubs read."""
+"""The model card of an export: a README.md with Hugging Face Hub metadata."""
 
 import json
 from dataclasses import dataclass
@@ -12,7 +12,15 @@ from tier_local.training.auto_class import AutoClassName
 
 @dataclass(frozen=True)
 class ModelCard:
-    """What the card says: ``base`` is the base model's name there, ``rounds`` those behind the adapter."""
+    """The contents of a model card.
+
+    Attributes:
+        spec: The task.
+        base: Name of the base model on other machines.
+        rounds: Number of training rounds, if known.
+        is_merged: Whether the adapter is merged into the model.
+        loader: The Transformers auto class that loads the base model.
+    """
 
     spec: TaskSpec
     base: str
@@ -21,7 +29,7 @@ class ModelCard:
     loader: AutoClassName
 
     def text(self, supports_system_role: bool) -> str:
-        """The file; ``supports_system_role``: the chat template has a place for a system message."""
+        """Render the card. Without `supports_system_role`, its example inlines the system prompt."""
         return (
             f"{self._front_matter()}\n{self._summary()}\n{self._usage(supports_system_role)}\n{_LIMITATIONS}"
         )
@@ -57,7 +65,7 @@ class ModelCard:
         )
 
     def _loading_code(self) -> tuple[str, str]:
-        """The imports, and the lines that load the model, as Python."""
+        """Return the example's import lines and the lines that load the model."""
         imports = f"from transformers import {self.loader}, AutoTokenizer, GenerationConfig"
         if self.is_merged:
             return imports, f"model = {self.loader}.from_pretrained(folder)"
@@ -100,10 +108,10 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
 """
 
     def _prompt_example(self, supports_system_role: bool) -> tuple[str, str]:
-        """A sentence about what is asked, and the messages as Python."""
+        """Return a note on the labels, if any, and Python source for the example's `messages`."""
         data, sentence, content = self.spec.data, "", "text"
         if isinstance(data, ChoicesData):
-            # Who wrote the task chose them: they shall not become another line.
+            # The task's author chose the labels: keep them from injecting lines.
             sentence = (
                 f"The model was taught to answer with one of: {sanitize_line(', '.join(data.completions))}. "
             )

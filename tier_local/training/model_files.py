@@ -1,12 +1,12 @@
-"""Which files are a base model, and their one digest.
+"""The files that make up a base model, and the digest that identifies them.
 
-A model is a folder as ``save_pretrained`` writes it and as hubs hold it: weights in safetensors,
-configuration, tokenizer, chat template. These files and the licences are copied into the cache, and only that
-copy is loaded. Pickled weights and code are never used.
+A model is a folder in `save_pretrained` format: safetensors weights, config, tokenizer and chat template.
+These files and the licences are copied into the cache, and only that copy is loaded. Pickled weights and
+remote code are never used.
 
-The digest is the SHA-256 of the canonical JSON (RFC 8785) that has the name and SHA-256 of *every* file in
-the copy, because which files transformers and PEFT read changes with their versions. Subfolders, and settings
-that point a loader at another file, are refused.
+The digest is the SHA-256 of canonical JSON (RFC 8785) that maps the name of *every* file in the copy to its
+SHA-256, because the set of files that Transformers and PEFT read changes between versions. Subfolders, and
+settings that point a loader at another file, are rejected.
 """
 
 import json
@@ -55,10 +55,10 @@ _TOKENIZER_PATH_KEYS = {"vocab", "merges", "tokenizer_object"}
 
 
 def list_model_files(folder: Path) -> tuple[str, ...]:
-    """The names of the files in ``folder`` that are the model, in order.
+    """Return the sorted names of the weight, config and tokenizer files in `folder`.
 
     Raises:
-        InvalidInputError: something is missing without which it is no model; the message says what.
+        InvalidInputError: The config, the tokenizer or safetensors weights are missing.
     """
     if not (folder / CONFIG_FILE).is_file():
         if (folder / "adapter_config.json").is_file():
@@ -75,10 +75,11 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
 
 
 def compute_model_digest(folder: Path) -> str:
-    """Return the digest of all files in ``folder``. A file's hash is remembered until the file changes.
+    """Return the digest of all files in `folder`. Each file's hash is cached until the file changes.
 
     Raises:
-        InvalidInputError: as ``list_model_files``; an entry is no readable file; or a setting points outside the digest.
+        InvalidInputError: The model is incomplete, an entry is not a readable file, or a setting refers to
+            something that the digest does not cover.
     """
     _require_self_contained(folder, list_model_files(folder))
     cached = _load_hash_cache(folder)
@@ -94,7 +95,7 @@ def compute_model_digest(folder: Path) -> str:
         try:
             stat = path.stat()
             before = cached.get(name)
-            # Not the modification time: whoever edits or copies a file can set that back.
+            # ctime, not mtime: whoever edits a file can reset its mtime.
             state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
             if before is None or before.model_dump(exclude={"digest"}) != state:
                 before = _CachedHash(digest=_sha256(path), **state)
@@ -108,15 +109,19 @@ def compute_model_digest(folder: Path) -> str:
 
 
 def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] = shutil.copyfile) -> None:
-    """Put the model's files of ``source`` into the folder ``target``.
+    """Copy a model's files and licences. They are not linked, because the originals may change.
 
-    As copies and not as links: people go on working in their model's folder.
+    Args:
+        source: The model's folder.
+        target: An existing folder.
+        put: Transfers one file, given its source and target paths.
 
     Raises:
-        InvalidInputError: as ``list_model_files``, a file cannot be copied, or is a link to something else of this machine.
+        InvalidInputError: The model is incomplete, or a file is unreadable, a Git LFS pointer or a symlink
+            out of the folder.
     """
     folder = source.resolve()
-    # A hub's cache has the files of a repository beside its snapshots, which are links to them.
+    # In the Hugging Face cache, a snapshot's files are symlinks to blobs two levels up.
     root = folder.parent.parent if folder.parent.name == "snapshots" else folder
     for name in list_model_files(source):
         file = (source / name).resolve()
@@ -133,10 +138,10 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
 
 
 def copy_licences(files: Iterable[Path], target: Path) -> None:
-    """Copy those of the files that say how a model may be used into the folder ``target``.
+    """Copy the licence, notice and use-policy files among `files` into the folder `target`.
 
     Raises:
-        InvalidInputError: one cannot be copied.
+        InvalidInputError: A file cannot be copied.
     """
     for file in files:
         if _LICENCES.match(file.name) and file.is_file():
@@ -212,10 +217,10 @@ def _weight_files(folder: Path) -> Iterator[str]:
 
 
 def read_shard_names(index: Path) -> set[str]:
-    """The names of the files of weights that an index lists.
+    """Return the shard file names listed in a `model.safetensors.index.json`.
 
     Raises:
-        InvalidInputError: it is none, or names something else.
+        InvalidInputError: The index is malformed, or names anything but safetensors files in its own folder.
     """
     try:
         names = set(json.loads(index.read_bytes())["weight_map"].values())
@@ -246,5 +251,5 @@ def _save_hash_cache(folder: Path, checked: Mapping[str, _CachedHash]) -> None:
     try:
         atomic_write_unsynced(folder / _HASH_CACHE_FILE, data)
     except OSError:
-        # A folder that this process may only read: the next one hashes again.
+        # The folder is read-only; the next call hashes the files again.
         return

@@ -1,7 +1,7 @@
-"""Where base models come from: a folder, a hub, or a Python package; whatever the source, the same files.
+"""Fetching of base models from a local folder, the Hugging Face Hub or a Python package.
 
-Taken is what ``model_files`` counts as the model; it can be used if transformers has the architecture as a
-causal language model of its own, or as one that reads pictures too. Nothing that comes with a model is run.
+Every source yields the same set of files (see `model_files`). The architecture must be built into
+Transformers as a causal language model or a vision-language model. Remote code is never run.
 """
 
 import importlib.metadata
@@ -27,21 +27,24 @@ from tier_local.training.model_files import (
 )
 
 _LICENCES = ("LICENSE", "LICENSE.txt", "LICENSE.md", "NOTICE", "NOTICE.txt", "USE_POLICY.md")
-"""What a hub's models have of these goes with them."""
+"""Licence files that are downloaded with a model, if it has them."""
 
 _GGUF_PART = re.compile(r"\.gguf\.part\d+$")
 
 _STORAGE_FIELDS = {"quantization_config", "dtype", "torch_dtype", "_name_or_path", "transformers_version"}
-"""Fields of a configuration that say how its weights once were stored, not what they compute."""
+"""Config fields that describe how the weights were stored, not what the model computes."""
 
 
 def fetch(source: Source, folder: Path | None, target: Path) -> None:
-    """Put the model of ``source`` into the empty folder ``target``.
+    """Copy, download or convert a model into a folder.
 
-    ``folder`` is where a ``FolderSource`` is on this machine.
+    Args:
+        source: Where the model comes from.
+        folder: Local path of the model, for a `FolderSource`.
+        target: An empty folder.
 
     Raises:
-        InvalidInputError: there is no model; the message says what is wrong.
+        InvalidInputError: The source is unavailable or holds no model.
     """
     match source:
         case FolderSource():
@@ -55,34 +58,34 @@ def fetch(source: Source, folder: Path | None, target: Path) -> None:
 
 
 def require_usable(folder: Path) -> None:
-    """See that the model in ``folder`` can be trained.
+    """Check the configuration of the model in `folder`, then test it with a forward pass.
 
     Raises:
-        InvalidInputError: it cannot; the message says why.
+        InvalidInputError: The model cannot be trained.
     """
     _require_causal_language_model(folder)
-    # Late: torch is needed, and what is no model is refused before.
+    # Imported late, so that an invalid config is rejected without loading torch.
     from tier_local.training.model_validation import validate_model
 
     validate_model(folder)
 
 
 def resolve_latest_revision(name: str) -> HubSource:
-    """A hub's model at the commit that its main branch has now.
+    """Return a Hub source for the model `name`, pinned to the current commit of its main branch.
 
     Raises:
-        InvalidInputError: the hub does not answer, or does not know the model.
+        InvalidInputError: The Hub is unreachable or does not have the model.
     """
     with tempfile.TemporaryDirectory(prefix="collegium-hub-") as folder:
-        # The library's cache has a folder for each commit.
+        # `huggingface_hub` names the snapshot folder after the commit.
         config = _download_file(name, CONFIG_FILE, cache_dir=folder)
         assert config is not None
         return HubSource(kind="hub", name=name, revision=config.parent.name)
 
 
 def _from_hub(source: HubSource, target: Path) -> None:
-    """File by file and by name, as transformers does it: a mirror of a hub often has no lists."""
-    # Beside the target, so that files are moved and not copied.
+    """Download files one by one, by name, because Hub mirrors often cannot list a repository."""
+    # On the target's file system, so that files can be moved instead of copied.
     with tempfile.TemporaryDirectory(dir=target.parent, prefix=".hub-") as staging:
         folder = Path(staging)
 
@@ -91,7 +94,7 @@ def _from_hub(source: HubSource, target: Path) -> None:
 
         for name in (*SMALL_FILES, *_LICENCES):
             fetched(name)
-        # Now, because the weights can take hours.
+        # Check first, because downloading the weights can take hours.
         _require_causal_language_model(folder)
         if not fetched(WEIGHTS_FILE) and fetched(INDEX_FILE):
             for name in sorted(read_shard_names(folder / INDEX_FILE)):
@@ -100,18 +103,14 @@ def _from_hub(source: HubSource, target: Path) -> None:
 
 
 def _download_file(name: str, file: str, **options: Any) -> Path | None:
-    """Get one file of a hub's model; None: the model has none of this name.
-
-    Raises:
-        InvalidInputError: the hub does not answer, or does not know the model.
-    """
+    """Download one file of a Hub model; return None if it does not exist and is not the config."""
     from huggingface_hub import hf_hub_download
     from huggingface_hub.errors import GatedRepoError, HfHubHTTPError, RepositoryNotFoundError
 
     try:
         return Path(hf_hub_download(name, file, **options))
     except (HfHubHTTPError, OSError, ValueError) as error:
-        # Where a mirror has a bare 404 for what is missing, the library believes that the connection failed.
+        # `huggingface_hub` reports a mirror's plain 404 as a connection error, with the 404 as its cause.
         found = error if isinstance(error, HfHubHTTPError) else error.__cause__
         is_missing = isinstance(found, HfHubHTTPError) and found.response.status_code == HTTPStatus.NOT_FOUND
         if is_missing and file != CONFIG_FILE:
@@ -149,11 +148,7 @@ def _from_package(source: PackageSource, target: Path) -> None:
 
 
 def _files_of_package(name: str) -> list[Path]:
-    """The files of a package and of its parts: a registry's limit on size makes some models several packages.
-
-    Raises:
-        InvalidInputError: one of them is not installed.
-    """
+    """List the files of a package and its `NAME-part*` dependencies, used to meet PyPI's size limit."""
     try:
         files = importlib.metadata.files(name) or []
         requirements = importlib.metadata.requires(name) or []
@@ -166,13 +161,13 @@ def _files_of_package(name: str) -> list[Path]:
 
 
 def _from_gguf(file: Path, target: Path) -> None:
-    """Dequantise to float32: what transformers computes with, whatever the file holds."""
+    """Convert a GGUF file to a Transformers folder, dequantizing it to float32."""
     from safetensors.torch import save_file
     from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 
     tokenizer = AutoTokenizer.from_pretrained(file.parent, gguf_file=file.name)
     model = AutoModelForCausalLM.from_pretrained(file.parent, gguf_file=file.name)
-    # named_parameters gives a tensor that is used twice (tied embeddings) once.
+    # `named_parameters` yields tied weights only once.
     tensors = {name: parameter.detach().float().contiguous() for name, parameter in model.named_parameters()}
     save_file(tensors, target / WEIGHTS_FILE, metadata={"format": "pt"})
     fields: dict[str, Any] = {

@@ -1,10 +1,10 @@
-"""A short trial of a base model when it comes to a machine, before anything is built on it.
+"""A smoke test that runs when a base model is added to the cache.
 
-It shows what no configuration says: weights that cannot be loaded, a tokenizer of another model, and an
-architecture that reads ahead. An encoder like BERT would see the answers that it is to learn, and seem to
-know them.
+It finds problems that the config does not show: unloadable weights, a tokenizer from another model, and
+non-causal attention. A bidirectional model such as BERT would see its targets and report a misleadingly low
+loss.
 
-Shapes: T tokens, H hidden size, V vocabulary.
+Shapes: T sequence length, H hidden size, V vocabulary size.
 """
 
 from __future__ import annotations
@@ -27,14 +27,15 @@ if TYPE_CHECKING:
 
 _TEXT = "Does tea help against a cold?"
 _RELATIVE_TOLERANCE = 0.05
-"""So much may 16-bit weights change."""
+"""Allowed relative error of the logits, enough for rounding in 16 bits."""
 
 
 def validate_model(folder: Path) -> None:
-    """Let the model in ``folder`` read a sentence.
+    """Check that the model in `folder` can be trained, by running it on one sentence.
 
     Raises:
-        InvalidInputError: it cannot be trained; the message says why.
+        InvalidInputError: The model does not load, does not match its tokenizer, is not causal, or cannot be
+            split before its LM head.
     """
     tokenizer = load_tokenizer(folder)
     try:
@@ -59,7 +60,7 @@ def _load_error(error: Exception) -> InvalidInputError:
 
 
 def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTokenizerFast) -> None:
-    """A control token that no template writes, such as one for padding, may be missing in the model."""
+    """Check that all tokens have embeddings, except control tokens that the template never emits."""
     control = set(get_control_tokens(tokenizer))
     used_ids = {token for name, token in tokenizer.get_vocab().items() if name not in control}
     if tokenizer.chat_template is not None:
@@ -77,7 +78,7 @@ def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTo
 
 
 def _require_causal(model: PreTrainedModel, language_model: LanguageModel, tokens_1T: Tensor) -> None:
-    """No token before the last one may depend on it; then its gradient is zero to the last bit."""
+    """Check that the gradient of earlier positions with respect to the last token is exactly zero."""
     seen: list[Tensor] = []
     hook = model.get_input_embeddings().register_forward_hook(
         lambda _embeddings, _tokens, output: seen.append(output.requires_grad_())
@@ -88,7 +89,7 @@ def _require_causal(model: PreTrainedModel, language_model: LanguageModel, token
         hook.remove()
     if not hidden_1TH.isfinite().all():
         raise InvalidInputError("the model's weights are broken: what it computes are no numbers")
-    # Not a plain sum: that of a normalised state is always the same.
+    # Weighted, because the plain sum of a normalized state is constant.
     weights_H = torch.linspace(-1, 1, hidden_1TH.shape[-1], dtype=hidden_1TH.dtype)
     (hidden_1TH[:, :-1] * weights_H).sum().backward()  # type: ignore[no-untyped-call]
     gradient_1TH = seen[0].grad

@@ -1,12 +1,10 @@
-"""What a row of tokens is asked, and what it loses by its answer.
+"""Training objectives: next-token cross-entropy, and classification over label tokens.
 
-``NextTokenObjective``: the model is to say each learnt token; the loss is over the whole vocabulary. ``ClassificationObjective``: the
-model is to say one of a few tokens after the row's end; the loss is over these alone.
+Chat tasks use `NextTokenObjective`. Classification tasks use `ClassificationObjective` if every label is a
+single token. With longer labels they use `NextTokenObjective`, and evaluation scores one row per label (the
+prompt followed by that label) by its summed log-probability.
 
-A record of a task of choices with longer labels is as many rows as there are labels: the question with each
-answer behind it. Their summed log-probabilities tell the labels apart.
-
-Shapes: B rows, T tokens, N picked positions, V vocabulary, S labels.
+Shapes: B batch size, T sequence length, N target positions, V vocabulary size, S labels.
 """
 
 from __future__ import annotations
@@ -30,7 +28,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, eq=False)
 class TargetPositions:
-    """The positions of a batch that answer something: row, place in the row, and what is right there (N)."""
+    """The positions in a batch at which the loss is computed.
+
+    Attributes:
+        rows: Row index of each position, int64 `(N,)`.
+        positions: Index within the row, int64 `(N,)`.
+        targets: Target class (a token id or a label index), int64 `(N,)`.
+    """
 
     rows: NDArray[np.int64]
     positions: NDArray[np.int64]
@@ -38,29 +42,33 @@ class TargetPositions:
 
 
 class Objective(Protocol):
-    """What the rows of one task are asked."""
+    """A training objective: which rows the model sees, and which logits the loss covers."""
 
     def training_row(self, example: Example) -> Example:
-        """The row that training sees of a record."""
+        """Return the sequence to train on for an example."""
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """The rows that a measurement needs of a record: one, or one for each label."""
+        """Return the sequences needed to evaluate an example: one, or one per label."""
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """The positions whose logits are needed."""
+        """Return the positions whose logits enter the loss, with their targets."""
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """The logits among which the right one is told apart, in float32 or wider."""
+        """Return the logits of the candidate classes, `(N, V)` or `(N, S)`, in float32 or wider."""
 
 
 class NextTokenObjective:
-    """Every learnt token, over the whole vocabulary."""
+    """Cross-entropy over the whole vocabulary, for every token in the loss mask.
+
+    Args:
+        label_token_ids: Token ids of each label in a classification task; empty in a chat task.
+    """
 
     def __init__(self, label_token_ids: Sequence[Sequence[int]] = ()) -> None:
         self._label_token_ids = label_token_ids
 
     def training_row(self, example: Example) -> Example:
-        """The record itself, or the question with its answer."""
+        """Return the example, with its label appended in a classification task."""
         return (
             _append_completion(example, self._label_token_ids[example.stratum])
             if self._label_token_ids
@@ -68,51 +76,55 @@ class NextTokenObjective:
         )
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """The record itself, or the question with each answer."""
+        """Return the example, or in a classification task one copy per label with that label appended."""
         return [_append_completion(example, completion) for completion in self._label_token_ids] or [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """The positions before the learnt tokens: each position says the next token."""
+        """Return the positions that predict a token in the loss mask, shifted left by one."""
         rows, positions = np.nonzero(batch.loss_mask[:, 1:])
         return TargetPositions(rows, positions, batch.input_ids[rows, positions + 1])
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """The whole vocabulary's."""
+        """Return all logits, float32 `(N, V)`."""
         return logits_NV.float()
 
 
 class ClassificationObjective:
-    """One of the labels' tokens, as the next after the question."""
+    """Cross-entropy over single-token labels, predicted at the last position of the prompt.
+
+    Args:
+        label_ids_S: The token id of each label.
+    """
 
     def __init__(self, label_ids_S: Sequence[int]) -> None:
         self._label_ids_S = torch.tensor(label_ids_S)
 
     def training_row(self, example: Example) -> Example:
-        """The question."""
+        """Return the example unchanged; it holds only the prompt."""
         return example
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """The question."""
+        """Return the example as the only row, since one forward pass scores all labels."""
         return [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """Each row's last position."""
+        """Return each row's last position, with its label index as the target."""
         return TargetPositions(np.arange(len(batch.last_positions)), batch.last_positions, batch.strata)
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """The labels' (N, S), in float64: so few sums do not depend on how a device adds up."""
+        """Return the labels' logits `(N, S)` in float64, so that summation order does not matter."""
         return logits_NV[:, self._label_ids_S.to(logits_NV.device)].double()
 
 
 def build_objective(encoder: Encoder) -> Objective:
-    """What the encoder's records are asked; labels of one token each are told apart in one pass."""
+    """Return `ClassificationObjective` if all labels are single tokens, else `NextTokenObjective`."""
     if encoder.label_token_ids and all(len(completion) == 1 for completion in encoder.label_token_ids):
         return ClassificationObjective([completion[0] for completion in encoder.label_token_ids])
     return NextTokenObjective(encoder.label_token_ids)
 
 
 def per_position_loss(scores_N: Tensor, targets_N: Tensor) -> Tensor:
-    """The loss at each position."""
+    """Return the cross-entropy in nats, `(N,)`, of logits `(N, classes)` and int64 targets `(N,)`."""
     return functional.cross_entropy(scores_N, targets_N, reduction="none")
 
 

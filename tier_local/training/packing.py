@@ -1,12 +1,12 @@
-"""Rows that begin alike, read as one: what they have in common is computed once.
+"""Prefix-sharing sequence packing: tokens that rows have in common are computed once.
 
-With a chat template, half the tokens of short records are the same in all of them; a question with each of
-its answers behind it is the same but for these. Such rows are put into packs as the branches of a tree: a
-token stands there once for all rows that are alike up to it. It keeps its position, and a mask lets it see no
-branch but its own. That is exact but for rounding. A model whose blocks do not heed such a mask is found out
-by ``supports_packing``.
+With a chat template, half the tokens of short examples are the same in all of them, and the rows that score
+the labels of one prompt differ only at the end. Such rows are packed into one sequence as a prefix tree. Each
+token keeps its position id, and the attention mask restricts it to its own branch, so the result is exact up
+to rounding. `supports_packing` detects models that ignore such a mask.
 
-Shapes: B rows, T tokens of the longest row (below 0: none), G packs, N tokens of a pack, H hidden size.
+Shapes: B rows, T length of the longest row, G packs, N tokens per pack, H hidden size. Negative token ids are
+padding.
 """
 
 from __future__ import annotations
@@ -25,19 +25,24 @@ if TYPE_CHECKING:
     from transformers import PretrainedConfig
 
 _RELATIVE_TOLERANCE = {torch.float32: 1e-4, torch.bfloat16: 2e-2, torch.float16: 2e-3}
-"""How far the states of both ways may lie apart, by their size."""
+"""Allowed relative error between packed and unpacked hidden states."""
 _BLOCK_WIDTHS = 6
-"""A token costs a block about 24 H² operations, and 4 H more for each token that its attention goes over."""
+"""A block costs about 24 H² FLOPs per token, plus 4 H per attended token: a ratio of 6 H to 1."""
 _MAX_TOKENS = 2048
-"""Of a pack: the mask, and in some families the attention's weights, take memory by its square."""
+"""Maximum pack length. The mask, and in some architectures attention, need quadratic memory."""
 _CONTEXT_LIMIT_KEY = re.compile(r"(window|window_size|chunk_size|positions|position_embeddings)$")
 
 
 @dataclass(frozen=True, eq=False)
 class PackedBatch:
-    """What the packs hold: tokens and their positions in their rows (G, N), and which each may see (G, N, N).
+    """A batch whose rows are packed into prefix trees.
 
-    ``source_index`` (B, T) says which token of all packs stands at which place of a row; behind its end, any.
+    Attributes:
+        tokens: Token ids, int64 `(G, N)`.
+        position_ids: Each token's position in its original row, int64 `(G, N)`.
+        attends: Whether a query token may attend to a key token, bool `(G, N, N)`.
+        source_index: For each position of the original batch, its index in the flattened packs, int64 `(B,
+            T)`. Arbitrary at padding.
     """
 
     tokens: Tensor
@@ -47,10 +52,19 @@ class PackedBatch:
 
     @classmethod
     def of(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
-        """What takes the fewest operations; None if that is each row by itself."""
+        """Pack a batch with the number of rows per pack that needs the fewest FLOPs.
+
+        Args:
+            input_ids_BT: Right-padded token ids, int64.
+            hidden_size: The model's hidden size, for the cost estimate.
+            max_tokens: Maximum length of a pack.
+
+        Returns:
+            The packed batch, or None if packing saves nothing.
+        """
         rows_BT: NDArray[np.int64] = input_ids_BT.cpu().numpy()
         count = len(rows_BT)
-        # In the order of their tokens, no row has more in common with another than with a neighbour.
+        # In lexicographic order, each row shares its longest prefix with a neighbour.
         order_B = np.lexsort(rows_BT.T[::-1])
         rows_BT = rows_BT[order_B]
         lengths_B = (rows_BT >= 0).sum(axis=1)
@@ -83,11 +97,11 @@ class PackedBatch:
     def _as_trees(
         cls, rows_BT: NDArray[np.int64], shared_B: NDArray[np.int64], rows: int, pack_tokens: int
     ) -> PackedBatch:
-        """``rows`` rows to a pack; each has ``shared_B`` tokens in common with the row before it."""
+        """Build packs of `rows` rows; `shared_B` is each row's common prefix length with the previous."""
         count, longest = rows_BT.shape
         packs = -(-count // rows)
         index_BT = np.zeros_like(rows_BT)
-        # What fills a pack up sees itself: a token that sees nothing has no state.
+        # Padding attends to itself, because a fully masked row would give NaN.
         attends_GNN = np.tile(np.eye(pack_tokens, dtype=np.bool_), (packs, 1, 1))
         tokens_GN, positions_GN = np.zeros((2, packs, pack_tokens), dtype=np.int64)
         causal_TT = np.tri(longest, dtype=np.bool_)
@@ -113,7 +127,7 @@ class PackedBatch:
         )
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
-        """What a model of transformers is called with."""
+        """Return the model's keyword arguments, with an additive `(G, 1, N, N)` mask of `dtype`."""
         mask_GNN = torch.zeros(self.attends.shape, dtype=dtype, device=self.attends.device)
         # Not the lowest finite number: a hostile adapter's attention scores could outweigh that, and let one
         # record change the losses of the others in its pack.
@@ -125,21 +139,27 @@ class PackedBatch:
         }
 
     def unpack(self, hidden_GNH: Tensor) -> Tensor:
-        """The states of the rows as if each had been read alone, ``(B, T, H)``."""
+        """Gather packed hidden states `(G, N, H)` back into the original rows, `(B, T, H)`."""
         return hidden_GNH.flatten(0, 1)[self.source_index]
 
 
 def max_pack_length(config: PretrainedConfig) -> int:
-    """How long a pack may be: within every window in which some blocks look, and every table of positions.
+    """Return the longest pack that fits all attention windows and position tables; 0 if unknown.
 
-    Families name them ``sliding_window``, ``window_size``, ``attention_chunk_size``, ``n_positions``.
+    Architectures call these `sliding_window`, `window_size`, `attention_chunk_size`, `n_positions` and so on.
     """
     limits = [value for name, value in vars(config).items() if value and _CONTEXT_LIMIT_KEY.search(name)]
     return min(_MAX_TOKENS, *limits) if limits else 0
 
 
 def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
-    """Whether ``forward``, a model that gives hidden states, gives about the same for rows that are packed."""
+    """Test whether a model gives the same hidden states for packed and unpacked rows.
+
+    Args:
+        forward: Takes the model's keyword arguments and returns its last hidden states.
+        device: The model's device.
+        dtype: The model's dtype, which sets the tolerance.
+    """
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
     input_ids_BT = torch.tensor(rows, device=device)
     packing = PackedBatch.of(input_ids_BT, hidden_size=1024, max_tokens=7)
@@ -149,7 +169,7 @@ def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype
             alone_BTH = forward(input_ids=input_ids_BT)
             packed_BTH = packing.unpack(forward(**packing.inputs(dtype)))
     except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
-        # Learnt tokens in front of the rows, or a family that makes its masks itself.
+        # The adapter prepends virtual tokens, or the architecture builds its own masks.
         return False
     relative_error = (packed_BTH - alone_BTH).float().norm() / alone_BTH.float().norm()
     return bool(relative_error < _RELATIVE_TOLERANCE.get(dtype, 0.0))

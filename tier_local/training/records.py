@@ -1,11 +1,10 @@
-"""A hospital's records as its trainer reads them: JSON lines, checked one by one.
+"""Reading and validation of a hospital's JSON Lines datasets.
 
-A line is ``{"text": …, "label": …}`` for a task of choices. For one of conversations it is
-``{"messages": [{"role": …, "content": …}, …]}``, with a ``stratum`` where the task has strata.
-``collegium local data check`` makes such files of what people have.
+A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
+"content": …}, …]}`, plus `stratum` if the task has strata. `collegium local data check` converts other
+formats to these.
 
-Errors name the file and the line and say what is wrong with it; they never quote a record, because
-they end up in logs.
+Errors name the file, the line and the problem. They never quote a record, because they end up in logs.
 """
 
 import codecs
@@ -41,10 +40,12 @@ class Message(_Part):
 
 @dataclass(frozen=True)
 class Record:
-    """What the model is to learn from or to be measured on.
+    """One validated record, before tokenization.
 
-    ``messages`` end with the answer for a task of conversations; for one of choices they are the question,
-    and the answer is the label with the number ``stratum``.
+    Attributes:
+        messages: In a chat task, the conversation, ending with the assistant's completion. In a
+            classification task, one user message with the text.
+        stratum: Index of the record's stratum, which in a classification task is its label.
     """
 
     messages: tuple[Message, ...]
@@ -62,7 +63,12 @@ class _ChatLine(_Part):
 
 
 class InvalidRecordError(ValueError):
-    """A record that the task cannot use; ``where`` is a field's name, and the reason quotes nothing."""
+    """A record does not fit the task.
+
+    Args:
+        where: Name of the field at fault.
+        reason: The problem. Must not quote the record.
+    """
 
     def __init__(self, where: str, reason: str) -> None:
         super().__init__(f"{where}: {reason}")
@@ -71,17 +77,17 @@ class InvalidRecordError(ValueError):
 def read_records(
     path: Path, data: ChatData | ChoicesData, on_unusable: Callable[[str], None] | None = None
 ) -> tuple[Record, ...]:
-    """Read the records of a file, in its order; empty lines are skipped.
+    """Read and validate the records of a file, in order, skipping empty lines.
 
     Args:
-        path: A file of JSON lines.
-        data: The task's description of its records.
-        on_unusable: If given, lines that are no record of the task are skipped, and this is called with the
-            reason for each. The result may then be empty.
+        path: A JSON Lines file.
+        data: The `data` section of the task spec.
+        on_unusable: If given, invalid lines are skipped, and this is called with the reason for each. The
+            result may then be empty.
 
     Raises:
-        InvalidInputError: The file cannot be read. Without ``on_unusable`` also: a line is no record of the task, or
-            there is no record.
+        InvalidInputError: The file cannot be read. Without `on_unusable` also: a line is invalid, or there is
+            no record.
     """
     return tuple(_read(path, RecordReader(data).record, on_unusable).values())
 
@@ -96,12 +102,20 @@ def count_lines(path: Path) -> int:
 
 
 def count_records(path: Path) -> int:
-    """How many lines the file has, each a record of some task. Raises InvalidInputError, as ``read_records``."""
+    """Count the records of a file, checking their format but not whether they fit a task.
+
+    Raises:
+        InvalidInputError: The file is unreadable or empty, or a line is malformed.
+    """
     return len(_read(path, lambda line: bool(_parse_messages(line))))
 
 
 def messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
-    """The ``Record.messages`` of each line, whatever the task. Raises InvalidInputError, as ``read_records``."""
+    """Return each record's messages by line number (from 1), without reference to a task.
+
+    Raises:
+        InvalidInputError: The file is unreadable or empty, or a line is malformed.
+    """
     return _read(path, _parse_messages)
 
 
@@ -115,7 +129,7 @@ def _parse_messages(line: bytes) -> tuple[Message, ...]:
 
 
 def _is_chat_line(line: bytes) -> bool:
-    # Within a text, the quotation marks would have backslashes.
+    # Inside a JSON string the quotation marks would be escaped, so this matches only a key.
     return re.search(rb'"messages"\s*:', line) is not None
 
 
@@ -141,7 +155,7 @@ def _read(
 
 
 class RecordReader:
-    """Reads lines as records of one task."""
+    """Parser that validates JSON lines against the `data` section of a task spec."""
 
     def __init__(self, data: ChatData | ChoicesData) -> None:
         self._line: type[_ClassificationLine] | type[_ChatLine] = (
@@ -151,10 +165,10 @@ class RecordReader:
         self._strata: Mapping[str, int] = {name: index for index, name in enumerate(get_strata(data))}
 
     def record(self, line: bytes) -> Record:
-        """The record in a line.
+        """Parse one JSON line into a record.
 
         Raises:
-            InvalidRecordError: it is none of the task.
+            InvalidRecordError: The line is malformed or does not fit the task.
         """
         parsed = _parse_line(self._line, line)
         if isinstance(parsed, _ClassificationLine):
@@ -198,7 +212,7 @@ def _parse_line(
         # An unknown key is the record's own text, so the error shows known field names only.
         known = (*_ClassificationLine.model_fields, *_ChatLine.model_fields, *Message.model_fields)
         fields = [str(part) for part in first["loc"] if part in known]
-        # The reason behind a JSON error quotes the line, so it is said in our own words.
+        # Pydantic's message for invalid JSON quotes the line, so it is replaced.
         reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]
         raise InvalidRecordError("/".join(fields) or "the line", reason) from None
 

@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 MAX_LOSS_NATS = 8.0
-"""Clip value of one record's loss. Guessing among 1,000 labels, the most a task can have, costs 6.9 nats."""
+"""Clip value of one record's loss. Guessing among 1,000 labels, a task's maximum, costs 6.9 nats."""
 POOLED_RECORDS_PER_STRATUM = 5
 """The pool holds the rare strata, so it weighs as one stratum for every this many records."""
 LOSS_DECIMALS = 2
@@ -29,7 +29,14 @@ def clip_losses(losses_B: NDArray[np.float64]) -> NDArray[np.float64]:
 
 @dataclass(frozen=True)
 class StratumSums:
-    """One adapter's summed losses (nats) and record counts, per stratum and for the pool."""
+    """One adapter's summed losses and record counts, per stratum and for the pool.
+
+    Attributes:
+        loss_sums: Sum of the clipped losses in nats, float64 `(S,)`.
+        record_counts: Number of records, int64 `(S,)`.
+        pooled_loss_sum: Sum of the clipped losses of the pooled records.
+        pooled_records: Number of pooled records.
+    """
 
     loss_sums: NDArray[np.float64]
     record_counts: NDArray[np.int64]
@@ -44,7 +51,14 @@ class StratumSums:
         is_pooled_B: NDArray[np.bool_],
         strata: int,
     ) -> Self:
-        """Clip records' losses (nats) and add each to its stratum or to the pool."""
+        """Clip per-record losses, and add each to its stratum or to the pool.
+
+        Args:
+            losses_B: Loss of each record, in nats.
+            strata_B: Stratum index of each record.
+            is_pooled_B: Whether the record goes into the pool instead of its stratum.
+            strata: Number of strata, S.
+        """
         cells_B = np.where(is_pooled_B, strata, strata_B)
         sums = np.bincount(cells_B, weights=clip_losses(losses_B), minlength=strata + 1).astype(np.float64)
         counts = np.bincount(cells_B, minlength=strata + 1)
@@ -52,12 +66,12 @@ class StratumSums:
 
     @classmethod
     def zeros(cls, strata: int) -> "StratumSums":
-        """No records at all."""
+        """Return empty sums for the given number of strata."""
         return cls(np.zeros(strata, dtype=np.float64), np.zeros(strata, dtype=np.int64))
 
     @classmethod
     def total(cls, parts: Sequence["StratumSums"]) -> "StratumSums":
-        """The parts added up in their order."""
+        """Add up sums in the given order, so that the result is reproducible."""
         total = cls.zeros(len(parts[0].record_counts))
         for part in parts:
             total = cls(
@@ -86,7 +100,7 @@ class StratumSums:
         return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
     def count_strata(self, min_records: int) -> int:
-        """How many strata hold at least ``min_records`` records."""
+        """Count the strata that hold at least `min_records` records."""
         return int((self.record_counts >= min_records).sum())
 
     def loss_nats(self, min_records: int) -> float:

@@ -1,12 +1,11 @@
-"""The blocks below the adapter, computed once for all the adapters that are compared.
+"""Reuse of the frozen lower blocks' output when several adapters are evaluated on one batch.
 
-Everything below the lowest adapted block is frozen, so for one batch it gives the same hidden states
-whatever the adapter. ``forward_lower`` runs the model up to that block and keeps them; ``forward_upper`` runs the model
-again, with the lower blocks returning what they are given and the kept states in front of the first adapted
-block. All that a model makes for its blocks (masks, positions, what alternates from block to block) it makes
-itself, so this holds for any family; ``is_exact_for`` tries it.
+Blocks below the lowest adapted one give the same hidden states for every adapter. `forward_lower` computes
+these once. `forward_upper` reruns the model with the lower blocks replaced by the identity and the cached
+states injected. The model still builds its own masks and position embeddings, so this needs no
+architecture-specific code; `is_exact_for` verifies it.
 
-Shapes: B records, T tokens, H hidden size.
+Shapes: B batch size, T sequence length, H hidden size.
 """
 
 from __future__ import annotations
@@ -24,7 +23,13 @@ if TYPE_CHECKING:
 
 
 class SharedBlocks:
-    """Splits a model's forward pass before the block ``first_block`` of ``blocks``."""
+    """A forward pass that is split before the first adapted block.
+
+    Args:
+        model: The model.
+        blocks: Its transformer blocks.
+        first_block: Index of the lowest adapted block; at least 1.
+    """
 
     def __init__(self, model: LanguageModel, blocks: nn.ModuleList, first_block: int) -> None:
         self._model = model
@@ -32,7 +37,7 @@ class SharedBlocks:
         self._returns_tuples = False
 
     def forward_lower(self, input_ids_BT: Tensor) -> Tensor:
-        """The hidden states before the first adapted block, ``(B, T, H)``."""
+        """Run the frozen lower blocks and return their output, `(B, T, H)`."""
         with ExitStack() as hooks:
             hooks.callback(self._lower[-1].register_forward_hook(self._record_output_type).remove)
             hooks.callback(self._first.register_forward_pre_hook(_stop, with_kwargs=True).remove)
@@ -43,7 +48,7 @@ class SharedBlocks:
         raise RuntimeError("the forward pass ended without a call of the first adapted block")
 
     def forward_upper(self, input_ids_BT: Tensor, cached_BTH: Tensor) -> Tensor:
-        """The last hidden states, ``(B, T, H)``, with the adapter that is loaded now."""
+        """Continue from `forward_lower`'s output with the current adapter; return `(B, T, H)` states."""
 
         def inject(_block: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, Any]:
             if args:
@@ -57,11 +62,11 @@ class SharedBlocks:
             return self._model.hidden_states(input_ids_BT)
 
     def is_exact_for(self, input_ids_BT: Tensor) -> bool:
-        """Whether the two halves give the very bits of the whole, for these tokens."""
+        """Return whether the split pass is bit-identical to a full pass on this batch."""
         try:
             split = self.forward_upper(input_ids_BT, self.forward_lower(input_ids_BT))
         except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):
-            # A family whose blocks are called in a way of their own; it is right without the split.
+            # This architecture calls its blocks differently; the caller uses full passes instead.
             return False
         return torch.equal(split, self._model.hidden_states(input_ids_BT))
 
@@ -83,7 +88,7 @@ def _patch_forward(block: nn.Module, forward: Callable[..., object]) -> Iterator
 
 
 class _BlockReached(Exception):
-    """No error: carries the hidden states out of the forward pass, so that no block above runs."""
+    """Control flow, not an error: leaves the forward pass before the first adapted block runs."""
 
     def __init__(self, hidden: Tensor) -> None:
         super().__init__()

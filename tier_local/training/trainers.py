@@ -1,8 +1,9 @@
-"""Training code of others: installed at the hospital, named by the task, permitted by the hospital's policy.
+"""Plugin interface for third-party trainers.
 
-It is an entry point of the group ``collegium.trainers`` whose object has a function
-``train(context: TrainingContext) -> Tensors``. Nothing of it is ever sent, and it never measures: scoring is
-ours. ``docs/trainers.md`` shows one.
+A trainer is an entry point in the group `collegium.trainers` whose object has a function `train(context:
+TrainingContext) -> Tensors`. The task names it, and each hospital installs it and allows it in its policy.
+Its code is never sent over the network, and evaluation always uses the built-in code. See
+`examples/trl-trainer`.
 """
 
 import os
@@ -25,43 +26,44 @@ GROUP = "collegium.trainers"
 
 @dataclass(frozen=True)
 class TrainingContext:
-    """All that a trainer is given."""
+    """The input of a trainer plugin for one round."""
 
     spec: TaskSpec
     model_folder: Path
-    """The base model, as ``from_pretrained`` reads it."""
+    """Local folder of the base model, for `from_pretrained`."""
     parent: Tensors
-    """The adapter to go on from, float32 by name."""
+    """The adapter to start from: float32 arrays by name."""
     examples: Sequence[Example]
-    """The hospital's records as tokens, and which of them are to be learnt."""
+    """The hospital's tokenized records, with `input_ids` and `loss_mask`."""
     records: Sequence[Record]
-    """The same records as they were read, in the same order."""
+    """The same records before tokenization, in the same order."""
     seed: str
-    """Hexadecimal; decides all that is random, so that the same work gives the same bytes."""
+    """A hexadecimal seed. Derive all randomness from it, so that training is reproducible."""
     round_number: int
     threads: int
     folder: Path
-    """For files while it works; emptied afterwards. Nothing may be written elsewhere."""
+    """Scratch folder, deleted afterwards. The trainer must not write anywhere else."""
     progress: Callable[[int, int], None]
-    """To be called after every step with (done, total); there the hospital's policy may end the work."""
+    """Call with `(done, total)` after every step. Raises if the hospital's policy stops the job."""
 
 
 def require_installed(name: str) -> None:
-    """Raises InvalidInputError if no installed package has the trainer."""
+    """Raise `InvalidInputError` unless `name` is the built-in trainer or an installed plugin."""
     if name != BUILTIN_TRAINER:
         _entry_point(name)
 
 
 def run_trainer(name: str, context: TrainingContext) -> Tensors:
-    """The adapter that an installed trainer makes of the parent; what it raises comes through.
+    """Run the trainer plugin `name` and return its validated adapter. Its exceptions propagate.
 
-    Where the task folds updates, the trainer's may have any rank.
+    If the task aggregates in the `updates` space, the plugin may return any LoRA rank; the result is
+    converted to the task's rank.
 
     Raises:
-        InvalidInputError: it is not installed.
-        InvalidAdapterError: it gave something else than the task's adapter.
+        InvalidInputError: The plugin is not installed.
+        ProtocolError: The result does not match the task's manifest.
     """
-    # What the library datasets would leave in the user's cache goes with the folder.
+    # Keep the cache of `datasets`, which may hold records, in the scratch folder.
     os.environ["HF_DATASETS_CACHE"] = str(context.folder)
     tensors: Tensors = _entry_point(name).load().train(context)
     if context.spec.aggregation.space == "updates":
@@ -71,7 +73,12 @@ def run_trainer(name: str, context: TrainingContext) -> Tensors:
 
 
 def redact_error(what: str, error: Exception) -> JobFailedError:
-    """What may be said of an error that others' code raised: kind and place. Its words may quote a record."""
+    """Wrap a third-party exception, keeping only its type and location: its message may quote a record.
+
+    Args:
+        what: What failed, as the subject of the new message.
+        error: The exception, with its traceback.
+    """
     frame = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{Path(frame.filename).name} line {frame.lineno}"
     return JobFailedError(f"{what} failed: {type(error).__name__} in {where}")

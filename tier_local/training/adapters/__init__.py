@@ -1,8 +1,10 @@
-"""What is trained on a base model, a file for each method: put in, set, taken out, begun with.
+"""Fine-tuning methods, one module each: LoRA, IA³, prompt tuning, prefix tuning and full fine-tuning.
 
-Tensor names are PEFT's own (``get_peft_model_state_dict``), so that an exported adapter loads anywhere;
-tensors are float32. What may be in an adapter is the manifest's word. Every method here goes on from its file
-just as if it had never been written: what PEFT does not save whole is no method of the spec.
+Adapter tensors are float32 and use PEFT's names (`get_peft_model_state_dict`), so an exported adapter loads
+anywhere. The task's manifest lists their names and shapes. Training must be resumable from the adapter file
+alone, so methods whose state PEFT does not save completely are not supported.
+
+Shapes: B batch size, T sequence length, H hidden size.
 """
 
 from __future__ import annotations
@@ -26,10 +28,10 @@ __all__ = ["AttachedAdapter", "attach", "create_initial_adapter"]
 
 
 def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
-    """Put an adapter into ``model`` (changed in place); its values are not set yet.
+    """Inject the adapter that `spec` describes into `model`, in place, without loading weights.
 
     Raises:
-        InvalidInputError: the method does not fit the model.
+        InvalidInputError: The method does not support this model.
     """
     match spec:
         case Lora():
@@ -45,14 +47,22 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
 
 
 def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, FloatArray]:
-    """The first adapter of a task, with ``model`` as the base; ``seed`` decides all that is random in it.
+    """Create the adapter from which a task's first round starts.
 
-    numpy promises that RandomState's stream never changes, and a uniform number takes no libm call: LoRA,
-    rsLoRA, IA³, prompt tuning and full fine-tuning begin with the same bytes on any machine. DoRA and prefix
-    tuning begin with what the base model computes, which machines may round differently.
+    LoRA, rsLoRA, IA³, prompt tuning and full fine-tuning are bit-identical on every machine: NumPy guarantees
+    that the `RandomState` stream never changes, and uniform sampling needs no libm call. DoRA and prefix
+    tuning start from values that the base model computes, which machines may round differently.
+
+    Args:
+        spec: The fine-tuning method and its hyperparameters.
+        model: The base model. Modified in place.
+        seed: Seed for all random initialization.
+
+    Returns:
+        The float32 tensors by name.
 
     Raises:
-        InvalidInputError: the method does not fit the model, which is tried out.
+        InvalidInputError: The method does not support this model, or a trial backward pass fails.
     """
     try:
         attached = _attach_and_initialize(spec, model, np.random.RandomState(seed))
@@ -79,16 +89,16 @@ def _attach_and_initialize(
         case PrefixTuning():
             prefix_tuning.initialize(attached, model, random)
         case Ia3() | FullFineTuning():
-            # Factors of one and differences of zero, as they are attached.
+            # Already initialized by `attach`: scaling vectors of one, or weight deltas of zero.
             pass
     return attached
 
 
 def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> None:
-    """Compute a gradient: whether a family's blocks can do it with the adapter, nothing else says."""
-    # No more tokens than make a text: in bfloat16 each takes many processors 10 s for a billion weights.
+    """Run one backward pass, the only reliable test that an architecture works with the adapter."""
+    # Only two tokens: in bfloat16, many CPUs need 10 s per token and billion parameters.
     input_ids_BT = torch.ones((1, 2), dtype=torch.long, device=model.device)
     hidden_BTH = LanguageModel(model, attached.module).hidden_states(input_ids_BT)
-    # The lowest one's needs all blocks above it; those of all weights would take as much memory as these.
+    # The lowest parameter's gradient passes through all blocks; all gradients would double the memory.
     lowest = next(iter(attached.parameters.values()))
     torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)

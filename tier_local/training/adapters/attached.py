@@ -1,4 +1,4 @@
-"""An adapter in a model: its values go in and out, and it can be switched off."""
+"""Adapters that are attached to a model: loading, extracting and disabling their weights."""
 
 from __future__ import annotations
 
@@ -24,10 +24,12 @@ _DORA_MAGNITUDE = ".lora_magnitude_vector."
 
 
 class AttachedAdapter(ABC):
-    """A base model with one adapter in it whose values can be exchanged.
+    """A base model with one adapter whose weights can be swapped.
 
-    ``outer`` is what is called with tokens: PEFT's wrapping of the model, or the model itself. ``parameters``
-    are what is trained, by the names that they have in a file. No block below ``first_block`` is adapted.
+    Attributes:
+        module: The module to call with input ids: the PEFT wrapper, or the model itself.
+        parameters: The trainable parameters, by their names in an adapter file.
+        first_block: Index of the lowest adapted transformer block.
     """
 
     module: nn.Module
@@ -36,32 +38,43 @@ class AttachedAdapter(ABC):
 
     @abstractmethod
     def load(self, tensors: Tensors | None) -> None:
-        """Give the adapter these values, which must be finite; None: the base model alone.
+        """Load weights into the adapter, or disable it.
+
+        Args:
+            tensors: Finite float32 arrays by name, or None to run the plain base model.
 
         Raises:
-            InvalidInputError: they are not this adapter's.
+            InvalidInputError: The names or shapes differ from the adapter's.
         """
 
     @abstractmethod
     def extract(self) -> dict[str, FloatArray]:
-        """The adapter's values as new arrays, which may be read-only."""
+        """Return a copy of the adapter's weights as float32 arrays, which may be read-only."""
 
     def _require_matching_shapes(self, tensors: Tensors) -> None:
-        """A manifest may say what it likes: nothing but the model knows which tensors its adapter has."""
+        """Check the tensors against the model itself, because a task's manifest is untrusted."""
         shapes = {name: tuple(parameter.shape) for name, parameter in self.parameters.items()}
         if shapes != {name: tensor.shape for name, tensor in tensors.items()}:
             raise InvalidInputError("the task's manifest is not that of its adapter on its base model")
 
 
 class PeftAdapter(AttachedAdapter):
-    """An adapter of PEFT's."""
+    """An adapter implemented by PEFT.
+
+    Args:
+        model: The base model. Modified in place.
+        peft_config: A `peft.PeftConfig`.
+        first_block: Index of the lowest adapted transformer block.
+
+    Raises:
+        InvalidInputError: PEFT rejects the target modules, or would not save every trainable parameter.
+    """
 
     def __init__(self, model: PreTrainedModel, peft_config: Any, first_block: int = 0) -> None:
-        """Raises InvalidInputError where PEFT refuses the model's modules, or would not save all that is trained."""
         with warnings.catch_warnings():
-            # PEFT asks transformers for this by a name that transformers is about to drop.
+            # PEFT still uses this deprecated attribute of Transformers.
             warnings.filterwarnings("ignore", message=".*is_gradient_checkpointing", category=FutureWarning)
-            # It sees for itself which way round a layer's weights are, and tells that it did.
+            # PEFT detects transposed weights (Conv1D) itself, and warns that it did.
             warnings.filterwarnings("ignore", message="fan_in_fan_out is set to")
             try:
                 self._wrapped: Any = get_peft_model(model, peft_config)
@@ -80,7 +93,7 @@ class PeftAdapter(AttachedAdapter):
         self._disabled = ExitStack()
 
     def load(self, tensors: Tensors | None) -> None:
-        """As in ``AttachedAdapter``."""
+        """Copy `tensors` into the adapter's parameters, or disable the adapter if None."""
         self._disabled.close()
         if tensors is None:
             self._disabled.enter_context(self._wrapped.disable_adapter())
@@ -91,18 +104,18 @@ class PeftAdapter(AttachedAdapter):
                 parameter.copy_(torch.tensor(tensors[name]))
 
     def extract(self) -> dict[str, FloatArray]:
-        """As in ``AttachedAdapter``."""
+        """Return a float32 copy of the adapter's parameters."""
         return {name: to_numpy(parameter) for name, parameter in self.parameters.items()}
 
 
 def to_numpy(tensor: Tensor) -> FloatArray:
-    """A copy in float32."""
+    """Copy a tensor to a float32 NumPy array."""
     array: FloatArray = tensor.detach().float().cpu().numpy().astype(np.float32, copy=True)
     return array
 
 
 def _state_dict_key(name: str) -> str:
-    """In the running model PEFT names the adapter between module and weight; in a file it does not."""
+    """Convert a parameter name to its key in an adapter file, which omits PEFT's adapter name."""
     if name == f"prompt_encoder.{_ADAPTER_NAME}.embedding.weight":
         return _PROMPT
     if _DORA_MAGNITUDE in name:

@@ -1,4 +1,4 @@
-"""The blocks of a model, and the linear layers in them."""
+"""Lookup of a model's transformer blocks and their linear layers."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 
 def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
-    """The model's blocks, from the embedding up.
+    """Return the model's transformer blocks, from the input side to the output side.
 
     Raises:
-        InvalidInputError: the model has none that can be told from its other parts.
+        InvalidInputError: The decoder has no module list of `num_hidden_layers` entries.
     """
     count = model.config.get_text_config().num_hidden_layers
     for module in model.get_decoder().modules():
@@ -30,10 +30,10 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
 
 
 def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Sequence[int]:
-    """The numbers of the blocks that a task adapts, in order.
+    """Return the sorted indices of the blocks to adapt, expanding `"all"`.
 
     Raises:
-        InvalidInputError: the model has no such blocks.
+        InvalidInputError: An index is out of range for this model.
     """
     count = len(get_blocks(model))
     if selected == "all":
@@ -44,9 +44,10 @@ def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Seq
 
 
 def find_linear_layers(model: PreTrainedModel, selected: Sequence[int]) -> list[str]:
-    """The full names of the linear layers in some blocks, but for those that choose among experts.
+    """Return the qualified names of the linear layers in the blocks with the given indices.
 
-    Some of these are linear layers that give two things, beside which no adapter can be.
+    Mixture-of-experts routers are skipped: some subclass `Linear` but return a tuple, so they cannot be
+    adapted.
     """
     from transformers.pytorch_utils import Conv1D
 
@@ -61,5 +62,5 @@ def find_linear_layers(model: PreTrainedModel, selected: Sequence[int]) -> list[
 
 
 def matches_module_name(name: str, wanted: str) -> bool:
-    """Whether a module's full name ends with the parts that somebody wrote."""
+    """Return whether the dotted module name equals `wanted` or ends with `.wanted`."""
     return name == wanted or name.endswith(f".{wanted}")

@@ -1,11 +1,10 @@
-"""Full fine-tuning: all weights are trained; an adapter's file has their differences to the base model.
+"""Full fine-tuning: all weights are trained, and the adapter file holds their deltas to the base model.
 
-The differences are float32, as the weights are while they are trained. Float16 would halve the file, but its
-steps are 6e-8 at the least: a round changes many weights by less than that, and all of it would be lost.
+Deltas are float32, like the weights during training. Float16 would halve the file, but its smallest step is
+6e-8, and a round changes many weights by less than that.
 
-A weight that the model uses twice (tied embeddings) is one tensor. The base weights are not held: they are
-the pages of the model's file, and are read again for each difference. Nor are the differences: one after the
-other goes into a file.
+Tied weights are stored once. To save memory, the base weights stay memory-mapped from the model file, and
+deltas are written to a temporary file one tensor at a time.
 """
 
 from __future__ import annotations
@@ -26,17 +25,21 @@ if TYPE_CHECKING:
 
 
 class FullWeights(AttachedAdapter):
-    """No adapter beside the weights, but the weights themselves."""
+    """All weights of a model, presented as an adapter of deltas.
+
+    Args:
+        model: The model to train. Its parameters are made trainable.
+        base: A second copy of the model, which is never modified.
+    """
 
     def __init__(self, model: PreTrainedModel, base: PreTrainedModel) -> None:
-        """``base`` is another copy of the model, which stays as it is."""
         self.outer = model
         self.parameters = dict(model.named_parameters())
         self._base = dict(base.named_parameters())
         model.requires_grad_(True)
 
     def load(self, tensors: Tensors | None) -> None:
-        """As in ``AttachedAdapter``."""
+        """Set the weights to the base weights plus `tensors`, or to the base weights if None."""
         if tensors is not None:
             self._require_matching_shapes(tensors)
         with torch.no_grad():
@@ -46,7 +49,7 @@ class FullWeights(AttachedAdapter):
                     parameter.add_(torch.tensor(tensors[name]).to(parameter.device))
 
     def extract(self) -> dict[str, FloatArray]:
-        """As in ``AttachedAdapter``. A difference is rounded; the model goes on with what its file says."""
+        """Return the float32 deltas, and reload them so that the model matches their rounding."""
         values = np.frombuffer(mmap_chunks(map(self._difference, self.parameters)), dtype=np.float32)
         tensors: dict[str, FloatArray] = {}
         for name, parameter in self.parameters.items():
@@ -61,5 +64,5 @@ class FullWeights(AttachedAdapter):
 
 
 def attach(model: PreTrainedModel) -> FullWeights:
-    """Make all weights of ``model``, which was loaded from a folder, trainable."""
+    """Make all weights of `model` trainable. The model must have been loaded from a local folder."""
     return FullWeights(model, load_model_as_stored(Path(model.name_or_path)))

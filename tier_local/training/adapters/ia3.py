@@ -1,4 +1,4 @@
-"""IA³: learnt factors for keys, values and the inner units of the feed-forward layers."""
+"""IA³ (arXiv:2205.05638): learned vectors that scale keys, values and feed-forward activations."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ if TYPE_CHECKING:
     from transformers import PreTrainedModel
 
 _KEY_VALUE_MODULES = ("k_proj", "v_proj", "kv_b_proj", "qkv_proj", "Wqkv", "query_key_value", "c_attn")
-"""What families call the layers that give them; a layer that gives queries too has factors for all three."""
+"""Key and value projections across architectures. A fused QKV layer gets its queries scaled too."""
 _FEEDFORWARD_MODULES = ("down_proj", "output_linear", "dense_4h_to_h", "mlp.c_proj", "fc_out", "fc2", "w2")
-"""The layers that are given the inner units."""
+"""Feed-forward output projections, whose inputs are scaled."""
 
 
 def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
-    """Put factors of one into the model: they change nothing yet.
+    """Inject IA³ vectors into `model`. They start at one, so the output is unchanged.
 
     Raises:
-        InvalidInputError: the model has no such blocks, or calls its layers by other names.
+        InvalidInputError: A block index is out of range, or the architecture's layer names are unknown.
     """
     from peft import IA3Config, TaskType
     from peft.tuners.ia3 import IA3Layer
@@ -47,5 +47,5 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
 
 
 def _cast_to_input_dtype(_layer: nn.Module, inputs: tuple[Tensor, ...], result: Tensor) -> Tensor:
-    """Beside a layer in 4 bits, PEFT leaves its result in float32, which the next part of a block refuses."""
+    """Cast the output back: on a 4-bit layer PEFT returns float32, which the next layer rejects."""
     return result.to(inputs[0].dtype)

@@ -1,4 +1,4 @@
-"""LoRA and its kin: a product of two narrow matrices beside a linear layer's weight."""
+"""LoRA (arXiv:2106.09685) and its variants rsLoRA and DoRA."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ _LORA_A = ".lora_A.weight"
 
 
 def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
-    """Put LoRA beside the linear layers that the task names.
+    """Inject LoRA matrices into the linear layers that `spec` selects.
 
     Raises:
-        InvalidInputError: the model has no such blocks or modules.
+        InvalidInputError: The model has no such blocks or modules.
     """
     from peft import LoraConfig, TaskType
 
@@ -42,10 +42,9 @@ def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
 
 
 def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:
-    """A uniform within ±1/√columns, as PEFT has it (Kaiming uniform with a = √5).
+    """Initialize each A matrix uniformly within ±1/√fan_in, as PEFT does (Kaiming, a = √5).
 
-    The rest stays as it was attached: B is zero, and DoRA's lengths are those of the base model's own
-    columns, so that the adapter changes nothing yet.
+    B stays zero and DoRA's magnitudes stay the base model's norms, so the output is unchanged.
     """
     for name, parameter in sorted(attached.parameters.items()):
         if name.endswith(_LORA_A):
@@ -55,9 +54,10 @@ def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None
 
 
 def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:
-    """Without those that PEFT takes for experts by their names: it would adapt the experts of every block.
+    """Remove the layers that PEFT cannot adapt individually.
 
-    And without those that it refuses: state space blocks (Mamba) read the weights of some past the adapter.
+    PEFT treats some names as MoE experts and would adapt them in every block. It also rejects some Mamba
+    layers, whose weights are read directly, bypassing the adapter.
     """
     from peft import LoraConfig
     from peft.tuners.tuners_utils import _check_lora_target_modules_mamba

@@ -1,4 +1,7 @@
-"""Prefix tuning without its projection: learnt keys and values in front of every record, for each block."""
+"""Prefix tuning (arXiv:2101.00190): learned keys and values in every block, without projection.
+
+Shapes: P virtual tokens.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def attach(model: PreTrainedModel, spec: PrefixTuning) -> AttachedAdapter:
-    """Put keys and values in front of what the model is given."""
+    """Inject a trainable key-value prefix into `model`."""
     from peft import PrefixTuningConfig, TaskType
 
     config = PrefixTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.num_virtual_tokens)
@@ -24,7 +27,13 @@ def attach(model: PreTrainedModel, spec: PrefixTuning) -> AttachedAdapter:
 
 
 def initialize(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
-    """The keys and values of common tokens, as the paper (arXiv:2101.00190) begins: noise learns worse."""
+    """Initialize the prefix from the keys and values of common tokens, which trains better than noise.
+
+    Args:
+        attached: The adapter that `attach` returned.
+        model: The base model.
+        random: Selects the tokens.
+    """
     from peft.tuners.cartridge.utils import initialize_kv_prefix_from_past_key_values
 
     (prefix,) = attached.parameters.values()

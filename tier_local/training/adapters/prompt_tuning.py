@@ -1,4 +1,7 @@
-"""Prompt tuning: learnt embeddings in front of every record."""
+"""Prompt tuning (arXiv:2104.08691): learned embeddings that are prepended to every example.
+
+Shapes: P virtual tokens, H hidden size.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ if TYPE_CHECKING:
     from transformers import PreTrainedModel
 
 _COMMON_TOKENS = 5000
-"""The paper begins with the commonest tokens; a vocabulary has them first, as they were merged."""
+"""The paper samples from the most frequent tokens, which have the lowest ids in a BPE vocabulary."""
 
 
 def attach(model: PreTrainedModel, spec: PromptTuning) -> AttachedAdapter:
-    """Put embeddings in front of what the model is given."""
+    """Inject trainable virtual token embeddings into `model`."""
     from peft import PromptTuningConfig, TaskType
 
     config = PromptTuningConfig(task_type=TaskType.CAUSAL_LM, num_virtual_tokens=spec.num_virtual_tokens)
@@ -27,7 +30,13 @@ def attach(model: PreTrainedModel, spec: PromptTuning) -> AttachedAdapter:
 
 
 def initialize(attached: AttachedAdapter, model: PreTrainedModel, random: np.random.RandomState) -> None:
-    """The embeddings of some common tokens: the paper (arXiv:2104.08691) found noise to learn worse."""
+    """Initialize the virtual tokens from embeddings of common tokens, which trains better than noise.
+
+    Args:
+        attached: The adapter that `attach` returned.
+        model: The base model.
+        random: Selects the tokens.
+    """
     (embeddings_PH,) = attached.parameters.values()
     tokens_P = sample_common_tokens(model, len(embeddings_PH), random)
     with torch.no_grad():
@@ -35,7 +44,16 @@ def initialize(attached: AttachedAdapter, model: PreTrainedModel, random: np.ran
 
 
 def sample_common_tokens(model: PreTrainedModel, count: int, random: np.random.RandomState) -> Tensor:
-    """Some of the vocabulary's commonest tokens."""
+    """Sample ids of frequent tokens, with replacement.
+
+    Args:
+        model: Provides the vocabulary size and the device.
+        count: Number of tokens.
+        random: The random number generator.
+
+    Returns:
+        An int64 tensor of shape `(count,)`.
+    """
     vocabulary = model.get_input_embeddings().weight
     return torch.from_numpy(random.randint(0, min(_COMMON_TOKENS, len(vocabulary)), count)).to(
         vocabulary.device
