@@ -1,1 +1,4 @@
-"""One inner round: a task spec and a parent adapter in, an adapter and a report out (NVFlare)."""
+"""The local tier: federated training among the hospitals of one network, built on NVFlare.
+
+An inner round takes a task spec and a parent adapter, and produces a new adapter and a report.
+"""

@@ -1,4 +1,4 @@
-"""The one error tree of an inner round; each error knows the exit code it ends the command with."""
+"""Exceptions of the local tier. Each carries the exit code with which it ends a command."""
 
 import re
 
@@ -6,24 +6,24 @@ from collegium.cli.exit_codes import ExitCode
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
-"""What torch says of the machine's memory, for which it has no class of its own."""
+"""Matches PyTorch's errors for CPU allocation failures, which have no exception class of their own."""
 
 PROCESS_KILLED_MESSAGE = f"its process was killed, mostly because the machine's memory was full ({REDUCE_MEMORY_HINT}), or it is cut off"
-"""Why a site falls silent before time is up. The system says nothing to a process that it kills."""
+"""Explains a site that disappears before the deadline. A killed process cannot report the cause."""
 
 
 class InnerRoundError(Exception):
-    """An inner round did not finish; the message is one sentence for a person."""
+    """Base class of the local tier's errors. The message is one sentence for the user."""
 
     exit_code = ExitCode.FAILED
 
 
 class JobFailedError(InnerRoundError):
-    """The federation of the hospitals ended without a result."""
+    """A federated job ended without a result."""
 
 
 class InvalidInputError(InnerRoundError):
-    """Something that was handed in is missing, malformed, or does not fit the task."""
+    """An input is missing, malformed or incompatible with the task."""
 
     exit_code = ExitCode.BAD_INPUT
 
@@ -33,16 +33,17 @@ class ModelNotFoundError(InvalidInputError):
 
 
 class DeadlineExceededError(InnerRoundError):
-    """The deadline came before the result."""
+    """The job did not finish before its deadline."""
 
     exit_code = ExitCode.TIMED_OUT
 
 
 class PolicyRefusalError(InnerRoundError):
-    """A hospital's policy forbids what it was asked.
+    """The hospital's policy forbids the request. Raised at the hospital.
 
-    What leaves the hospital is the rule's name and that rule's fixed sentence. ``detail`` may name paths and
-    figures, and stays in the hospital's own log.
+    Args:
+        rule: The violated rule. Only its name and its fixed message leave the hospital.
+        detail: Explanation for the hospital's own log; may contain paths and numbers.
     """
 
     exit_code = ExitCode.REFUSED
@@ -54,7 +55,7 @@ class PolicyRefusalError(InnerRoundError):
 
 
 class SiteRefusalError(InnerRoundError):
-    """A hospital's policy refused the job; ``site`` and ``rule`` say which one by what."""
+    """A site refused the job under a rule of its policy. Raised on the network's side."""
 
     exit_code = ExitCode.REFUSED
 
@@ -65,7 +66,7 @@ class SiteRefusalError(InnerRoundError):
 
 
 def is_out_of_memory(error: Exception) -> bool:
-    """Whether a library had too little memory, of the machine or of its GPU."""
+    """Return whether the exception reports exhausted CPU or GPU memory."""
     return (
         isinstance(error, MemoryError)
         or type(error).__name__ == "OutOfMemoryError"

@@ -1,4 +1,4 @@
-"""Input and output files: with a clear error where they can't be read or made."""
+"""File helpers of the local tier: reading inputs, memory mapping, locking and retention."""
 
 import mmap
 import tempfile
@@ -13,9 +13,9 @@ _CHUNK_BYTES = 1 << 20
 
 
 def atomic_write_unsynced(path: Path, data: bytes) -> None:
-    """As ``collegium.system.files.atomic_write``, but not waiting for the disk: for progress rewritten all the time.
+    """Replace a file atomically but without fsync, for files that change often, such as progress.
 
-    Where ``path`` is a link, the file that it names is replaced.
+    If `path` is a symlink, its target is replaced.
     """
     path = path.resolve()
     temporary = partial_path(path)
@@ -27,10 +27,10 @@ def atomic_write_unsynced(path: Path, data: bytes) -> None:
 
 
 def read_input(path: Path, what: str) -> bytes:
-    """The bytes of an input file; ``what`` names it in the error.
+    """Read a file as bytes; `what` describes it in the error message.
 
     Raises:
-        InvalidInputError: the file cannot be read.
+        InvalidInputError: The file cannot be read.
     """
     try:
         return path.read_bytes()
@@ -39,7 +39,16 @@ def read_input(path: Path, what: str) -> bytes:
 
 
 def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
-    """The text of a file that people edit, as ``collegium.system.text_file`` reads it. Raises InvalidInputError."""
+    """Read a hand-edited text file, decoding it as `collegium.system.text_file` does.
+
+    Args:
+        path: The file.
+        what: Describes the file in the error message.
+        max_bytes: Maximum file size.
+
+    Raises:
+        InvalidInputError: The file cannot be read.
+    """
     try:
         return read_text(path, max_bytes)
     except OSError as error:
@@ -47,12 +56,16 @@ def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
 
 
 def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None) -> memoryview:
-    """The pieces as one, read-only; they take no memory but pages that the kernel can give to others.
+    """Concatenate chunks in an anonymous temporary file, and return a read-only memory map of it.
 
-    They lie in ``folder`` or the temporary one, in a file without a name, which goes with its last view.
+    The data uses only page cache, which the kernel can reclaim. The file disappears with its last view.
+
+    Args:
+        chunks: The data.
+        folder: Where to create the file. Defaults to the system's temporary folder.
 
     Raises:
-        OSError: there is no room for it.
+        OSError: The disk is full.
     """
     with tempfile.TemporaryFile(dir=folder) as file:
         file.writelines(chunks)
@@ -61,16 +74,16 @@ def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None
 
 
 def mmap_copy(path: Path) -> memoryview:
-    """A file's bytes, ``mmap_chunks``: what was checked stays, whatever becomes of the file. Raises OSError."""
+    """Return a memory-mapped private copy of a file, which cannot change after it is validated."""
     with path.open("rb") as file:
         return mmap_chunks(iter(lambda: file.read(_CHUNK_BYTES), b""))
 
 
 def make_output_folder(path: Path) -> None:
-    """Create ``path`` if need be.
+    """Create a folder and its parents, unless it exists.
 
     Raises:
-        InvalidInputError: it cannot be created or is no folder.
+        InvalidInputError: The folder cannot be created.
     """
     try:
         path.mkdir(parents=True, exist_ok=True)

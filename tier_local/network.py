@@ -1,4 +1,4 @@
-"""The network's own file: its name, its hospitals and where their data lie; the hub never sees it."""
+"""A network's configuration: its name, sites and runtime environment. The hub never sees it."""
 
 from pathlib import Path
 from typing import Annotated, Literal, Self
@@ -18,16 +18,16 @@ from tier_local.files import read_user_text
 
 SITE_NAME_PATTERN = r"^[a-z][a-z0-9\-]{0,39}$"
 SiteName = Annotated[str, StringConstraints(pattern=SITE_NAME_PATTERN)]
-"""A hospital's name in the federation; it becomes a folder and a part of a command line."""
+"""A hospital's name in the federation. Restricted because it is used in paths and command lines."""
 
 RESERVED_SITE_NAMES = frozenset({"server"})
 
 
 class Site(BaseModel):
-    """One hospital: its name, and the folder that holds ``train.jsonl`` and ``heldout.jsonl``.
+    """One hospital of the network.
 
-    Folders and files are said here for sites on this machine only; in a deployed federation each hospital
-    knows its own, and the network at most the digest of its policy.
+    Paths apply only to sites that run on this machine; `data_folder` holds `train.jsonl` and `heldout.jsonl`.
+    In production each hospital configures its own paths, and the network knows at most its policy's digest.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -35,11 +35,11 @@ class Site(BaseModel):
     name: SiteName
     data_folder: Path | None = None
     policy_file: Path | None = None
-    """The hospital's own policy; without one everything may happen here."""
+    """The hospital's policy. Without one, a site on this machine allows everything."""
     state_folder: Path | None = None
-    """Where the hospital's egress log is kept."""
+    """The folder for the hospital's egress log."""
     policy_digest: Digest | None = None
-    """What the network approves in the hospital's name; the policy file must have this digest."""
+    """The policy digest that the network approves for this hospital. The policy file must match it."""
 
     @model_validator(mode="after")
     def _a_policy_has_a_log(self) -> Self:
@@ -49,34 +49,37 @@ class Site(BaseModel):
 
 
 class Network(BaseModel):
-    """A network of hospitals, and how its inner rounds run: the table ``network`` of ``node.toml``."""
+    """A network of hospitals and how its inner rounds run: the `network` table of `node.toml`."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     name: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
     sites: Annotated[tuple[Site, ...], Field(min_length=1, max_length=100)]
-    """The hospitals. Each has a ``name``, and may have a ``policy_digest``: the one policy that the network
-    approves in its name."""
+    """The hospitals. Each has a `name` and optionally a `policy_digest`, which pins the policy that the network
+    approves on its behalf.
+    """
     environment: Literal["simulator", "poc", "production"] = "simulator"
-    """Where inner rounds run. ``production``: at the hospitals. For trials on this machine, ``simulator`` or
-    ``poc``; each site then needs a ``data_folder``."""
+    """Where inner rounds run: `production` at the hospitals, or `simulator` or `poc` on this machine. The last
+    two need a `data_folder` for each site.
+    """
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
-    """The folder with the key and certificate by which the node gives jobs to the network's server."""
+    """The NVFlare admin kit, with which the node submits jobs to the network's server."""
     min_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
-    """So many hospitals must answer in a round; all of them, when it is not said."""
+    """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
-    """A hospital whose answer is not there so long after the round was asked for is left out. It is needed
-    with ``min_sites``."""
+    """How long to wait for a hospital's reply, counted from the job request, before continuing without it.
+    Required if `min_sites` is less than the number of sites.
+    """
     tracking: Annotated[
         str | None,
         Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),
     ] = None
-    """Where the network's own figures go: ``mlflow:http://HOST:PORT`` or ``tensorboard:FOLDER``."""
+    """Where to log the network's metrics: `mlflow:http://HOST:PORT` or `tensorboard:FOLDER`."""
     model_cache: Annotated[Path | None, Field(examples=["models"])] = None
-    """For trials on this machine: the folder of base models."""
+    """The model cache folder, for `simulator` and `poc`."""
     threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1
-    """For trials on this machine: the threads that each site computes with."""
+    """CPU threads for each site, for `simulator` and `poc`."""
 
     @model_validator(mode="after")
     def _site_names_are_unique_and_free(self) -> Self:
@@ -108,22 +111,22 @@ class Network(BaseModel):
 
     @property
     def required_sites(self) -> int:
-        """How many answers an inner round needs."""
+        """The number of replies that an inner round needs."""
         return len(self.sites) if self.min_sites is None else self.min_sites
 
     @property
     def approved_policy_digests(self) -> dict[SiteName, Digest]:
-        """What the network approves in its hospitals' names, of those for which it says a policy."""
+        """The approved policy digest of each site that has one."""
         return {site.name: site.policy_digest for site in self.sites if site.policy_digest is not None}
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The network in a node's settings (TOML), or in a file of its own (JSON) for a trial without a node.
+        """Load the configuration from a node's TOML settings, or from a standalone JSON file.
 
-        Relative folders in it start at the file's own folder.
+        Relative paths are resolved against the file's folder.
 
         Raises:
-            InvalidInputError: the file is missing or not the schema; the message names the field.
+            InvalidInputError: The file is missing or invalid. The message names the field.
         """
         try:
             if path.suffix == ".toml":
@@ -148,6 +151,6 @@ class Network(BaseModel):
 
 
 def _resolve_tracking(here: Path, tracking: str | None) -> str | None:
-    """A relative folder of TensorBoard's starts at ``here`` too."""
+    """Resolve a relative TensorBoard folder against `here`."""
     kind, _, folder = (tracking or "").partition(":")
     return f"tensorboard:{here / folder}" if kind == "tensorboard" else tracking

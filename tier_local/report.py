@@ -1,6 +1,7 @@
-"""The reports of inner jobs, and the progress file while one runs.
+"""The files that an inner job writes: its report, failure report and progress.
 
-A report is the network's: it holds no figure of a single hospital, and names those only that were left out.
+Reports describe the whole network. They contain no per-hospital metrics, and name only the hospitals that
+were left out.
 """
 
 from enum import StrEnum
@@ -24,17 +25,17 @@ FAILURE_FILE = "failure.json"
 NETWORK_POLICY_FILE = "network-policy.json"
 
 ExclusionReason = Literal["no answer", "failed"]
-"""Why a site is not in a result."""
+"""Why a site did not contribute to a result."""
 
 Loss = Annotated[float, Field(allow_inf_nan=False)] | None
-"""Nats per record; null where the loss is NaN or infinite, or no stratum holds enough records."""
+"""Loss in nats per record; null if it is not finite or no stratum has enough records."""
 
 
 class _Report(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     def to_json(self) -> bytes:
-        """Indented JSON, ending with a line feed."""
+        """Serialize as indented JSON with a trailing newline."""
         return (self.model_dump_json(indent=2) + "\n").encode()
 
     def write(self, folder: Path) -> None:
@@ -43,7 +44,7 @@ class _Report(BaseModel):
 
 
 class TrainReport(_Report):
-    """What a network says about an adapter that it trained."""
+    """The report of a training job."""
 
     kind: Literal["train"] = "train"
     task_digest: Digest
@@ -52,24 +53,24 @@ class TrainReport(_Report):
     adapter_digest: Digest
     adapter_bytes: int
     sites: int
-    """Those whose work is in the adapter."""
+    """Number of sites whose updates were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     """Training records of these hospitals."""
     records_too_long: int
-    """Further ones that were left out, by the task's or a hospital's limit."""
+    """Records skipped because they exceed the task's or a hospital's length limit."""
     trainer: str
     precision: Precision
     sites_on_gpu: int
     steps_per_site: int
     batch_size: int
     micro_batch_size: int
-    """So many of a batch are computed at a time; where that is not all, gradients are accumulated."""
+    """Examples per forward pass. Gradients are accumulated if this is less than `batch_size`."""
     gradient_checkpointing: bool
     learning_rate: float
     schedule: Schedule
     trained_tokens: int
-    """Answer tokens that the steps of all sites learnt from; 0 where a trainer of others does not count."""
+    """Completion tokens trained on at all sites; 0 with a trainer plugin, which does not report them."""
     first_loss_nats: Loss
     """Mean training loss over the first quarter of the steps, equal weight per hospital."""
     last_loss_nats: Loss
@@ -78,7 +79,7 @@ class TrainReport(_Report):
 
 
 class EvaluateReport(_Report):
-    """A network's losses of the parent and of the candidates on its hospitals' held-out records."""
+    """The report of an evaluation job: held-out losses of the parent and the candidate adapters."""
 
     kind: Literal["evaluate"] = "evaluate"
     task_digest: Digest
@@ -86,25 +87,25 @@ class EvaluateReport(_Report):
     parent_digest: Digest
     candidates: dict[str, Digest]
     losses_nats: dict[str, Loss]
-    """``parent`` and every candidate."""
+    """The loss of `parent` and of every candidate."""
     sites: int
-    """Those whose records were measured."""
+    """Number of sites whose records were evaluated."""
     sites_left_out: dict[SiteName, ExclusionReason]
     records: int
     strata: int
-    """Strata that held enough records in the whole network to count."""
+    """Number of strata with enough records, across the network, to count towards the loss."""
     seconds: float
 
 
 class FailureReport(BaseModel):
-    """Why a command has no result, in a sentence; where a hospital's policy refuses, by which rule."""
+    """Why a command failed; for a policy refusal, also the rule and the site."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     message: str
     rule: str | None = None
     site: str | None = None
-    """None where the network as a whole refuses."""
+    """The site that refused; None if the network itself did."""
 
     def write(self, folder: Path) -> None:
         """Write ``failure.json`` into ``folder``."""
@@ -112,7 +113,7 @@ class FailureReport(BaseModel):
 
 
 class Stage(StrEnum):
-    """What a job is doing."""
+    """The stages of a job, in order."""
 
     PREPARING = "preparing"
     STARTING = "starting"
@@ -123,7 +124,7 @@ class Stage(StrEnum):
 
 
 class Progress(BaseModel):
-    """How far a job, or one site of it, has come."""
+    """The progress of a job or of one site."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -133,10 +134,10 @@ class Progress(BaseModel):
     unit: Literal["steps", "records"]
 
     def write(self, path: Path) -> None:
-        """Replace the file at ``path``."""
+        """Write the progress to `path` as JSON, atomically."""
         atomic_write_unsynced(path, self.model_dump_json().encode())
 
 
 def finite_or_none(loss_nats: float) -> float | None:
-    """The loss, or None when it is NaN or infinite (JSON has neither)."""
+    """Return the loss, or None if it is NaN or infinite, which JSON cannot represent."""
     return loss_nats if abs(loss_nats) < float("inf") else None

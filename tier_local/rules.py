@@ -1,16 +1,16 @@
-"""The rules of a hospital's policy by name, and the one sentence that each may send out of the hospital.
+"""The rules of a hospital's policy, and the fixed message with which each one refuses a job.
 
-The sentences hold no figure and no path: whoever reads a refusal learns which rule it was, and no more.
+The messages leave the hospital, so they contain no numbers or paths and reveal only which rule applied.
 """
 
 from enum import Enum
 
 REDUCE_MEMORY_HINT = "smaller data.max_tokens or training.micro_batch_size need less, and so does training.gradient_checkpointing"
-"""What of a task to change."""
+"""Advice for out-of-memory errors."""
 
 
 class Rule(Enum):
-    """What a hospital's policy can refuse by; the value is the rule's name."""
+    """A policy rule under which a hospital can refuse a job."""
 
     POLICY_FILE = "policy_file"
     SITE = "site"
@@ -38,7 +38,7 @@ class Rule(Enum):
 
     @property
     def public_message(self) -> str:
-        """What the hospital says when it refuses by this rule."""
+        """The fixed refusal message that may leave the hospital."""
         return _PUBLIC_MESSAGES[self]
 
 

@@ -1,5 +1,6 @@
-"""From the files that people have to the two files that a hospital's trainer reads.
+"""Data preparation: converts users' files to the `train.jsonl` and `heldout.jsonl` that a site reads.
 
-``row_files`` reads rows out of files, ``layouts`` makes records of rows, ``check`` asks the trainer's own
-code about each, ``split`` says which are held out. ``drafts`` writes a task that fits model and data.
+`row_files` reads rows, `columns` and `layouts` turn them into records, `check` validates these with the
+trainer's own code, and `split` selects the held-out set. `drafts` proposes a task spec for a model and a
+dataset.
 """

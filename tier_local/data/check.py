@@ -1,7 +1,7 @@
-"""What a trainer makes of people's files: how many records it takes, and why not the others.
+"""Validation of a dataset against a task: which records are usable, and why the others are not.
 
-Each record goes through the trainer's own code, ``RecordReader`` and ``Encoder``: what is refused here would
-be refused there, and what is written here is read there. No reason quotes a record.
+Each record passes through the trainer's own `RecordReader` and `Encoder`, so the check and the trainer always
+agree. Rejection reasons never quote a record.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ if TYPE_CHECKING:
 _MAX_LOCATIONS = 5
 _PROGRESS_RECORDS = 1000
 UNLIMITED_TOKENS = 1 << 20
-"""No record has more: it has at most as many bytes."""
+"""A `max_tokens` that no record exceeds, because a record has at most this many bytes."""
 
 
 @dataclass
 class Rejections:
-    """How many records a reason keeps out, and where the first of them are."""
+    """The number of records rejected for one reason, and the locations of the first few."""
 
     records: int = 0
     locations: list[str] = field(default_factory=list)
 
     def add(self, place: str) -> None:
-        """Count one more."""
+        """Count one rejected record, given its location, such as `line 7`."""
         self.records += 1
         if len(self.locations) < _MAX_LOCATIONS:
             self.locations.append(place)
@@ -52,10 +52,15 @@ class Rejections:
 
 @dataclass
 class CheckResult:
-    """What was found in the files.
+    """The result of checking a dataset.
 
-    ``lines`` are the usable records as a trainer reads them, and ``strata`` their strata's numbers.
-    ``lengths`` are in tokens, answers included and before anything is cut; also of records that are too long.
+    Attributes:
+        lines: The usable records, as JSON lines in the trainer's format.
+        strata: The stratum index of each line.
+        lengths: Tokens per record, including the completion, before truncation. Also covers records that were
+            rejected as too long.
+        rejected: The rejected records, by reason.
+        truncated: Number of usable records that will be truncated.
     """
 
     lines: list[bytes] = field(default_factory=list)
@@ -66,20 +71,31 @@ class CheckResult:
 
 
 class DataChecker:
-    """Does with records what the trainer of one task does."""
+    """Validates, tokenizes and previews records exactly as a task's trainer would.
+
+    Args:
+        data: The `data` section of the task spec.
+        tokenizer: The base model's tokenizer.
+
+    Raises:
+        InvalidInputError: The chat template or tokenizer cannot represent the task.
+    """
 
     def __init__(self, data: ChatData | ChoicesData, tokenizer: PreTrainedTokenizerFast) -> None:
-        """Raises InvalidInputError when the base model's template cannot ask what the task asks."""
         self._data, self._tokenizer = data, tokenizer
         self._reader = RecordReader(data)
         self._encoder = Encoder(tokenizer, data)
         self._unlimited_encoder = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
 
     def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> CheckResult:
-        """Go through all records of the files; ``progress`` is told now and then how many are done.
+        """Validate every row of the files.
+
+        Args:
+            files: The files, each with its column layout.
+            progress: Called every 1,000 rows with the number done.
 
         Raises:
-            InvalidInputError: a file is damaged, so that its other records cannot be found.
+            InvalidInputError: A file is too corrupt to read to the end.
         """
         result = CheckResult()
         done = 0
@@ -100,24 +116,35 @@ class DataChecker:
         return result
 
     def count_tokens(self, line: bytes) -> tuple[int, int]:
-        """How many tokens the record in a line has, its answer included, and how many the first question.
+        """Return the total length of a record and the length of its first prompt, in tokens.
 
         Raises:
-            InvalidRecordError, InvalidInputError: the trainer would refuse it.
+            InvalidRecordError: The JSON line does not fit the task.
+            InvalidInputError: The chat template rejects the record.
         """
         example = self._encode_untruncated(self._reader.record(line))
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
         return self._count_tokens(example), prompt_length
 
     def preview_synthetic(self, line: bytes, has_options: bool) -> str:
-        """A record that nobody wrote, in the shape of the one in ``line``, marked."""
+        """Render a synthetic record as the model sees it, with the loss mask between ⟦ and ⟧.
+
+        Args:
+            line: A real record. Only its sequence of roles is used.
+            has_options: Whether to show a multiple-choice question.
+        """
         return self._preview(synthetic_conversation(line, self._data, has_options))
 
     def preview_row(self, file: RowFile, layout: Layout, place: int) -> str:
-        """The file's record at a place, marked.
+        """Render one row of a file as the model sees it, with the loss mask between ⟦ and ⟧.
+
+        Args:
+            file: The data file.
+            layout: Its column layout.
+            place: The row's `Row.number`.
 
         Raises:
-            InvalidInputError: there is none, or it is not usable.
+            InvalidInputError: The row does not exist or is not usable.
         """
         row = next((row for row in file.rows() if row.number == place), None)
         if row is None:
@@ -130,7 +157,7 @@ class DataChecker:
             raise InvalidInputError(f"{file.unit} {place} is not usable: {reason}") from None
 
     def _preview(self, conversation: Conversation) -> str:
-        """The record as the model gets it, with ⟦ and ⟧ around what it learns."""
+        """Decode the tokenized record, with ⟦ and ⟧ around the tokens in the loss mask."""
         record = self._reader.record(conversation.to_json_line(self._data))
         example = self._encode(record) or self._encode_untruncated(record)
         tokens, loss_mask = example.input_ids.tolist(), example.loss_mask.tolist()
@@ -164,7 +191,7 @@ class DataChecker:
         return self._unlimited_encoder.encode([record]).examples[0]
 
     def _encode(self, record: Record) -> Example | None:
-        """The record as it is learnt; None where it is left out."""
+        """Return the example as it is trained on, or None if it is skipped."""
         try:
             return self._encoder.encode([record]).examples[0]
         except InvalidInputError:
@@ -172,10 +199,10 @@ class DataChecker:
 
 
 def write_split(checked: CheckResult, folder: Path) -> Split:
-    """Write the hospital's two files into ``folder``; which record is in which.
+    """Split the usable records, and write `train.jsonl` and `heldout.jsonl` into `folder`.
 
     Raises:
-        InvalidInputError: there are no two unlike records, or the files cannot be written.
+        InvalidInputError: One of the two sets would be empty, or the files cannot be written.
     """
     split = split_records(
         [record_text(line) for line in checked.lines], np.array(checked.strata, dtype=np.int64)
@@ -200,7 +227,7 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
 
 
 def record_text(line: bytes) -> str:
-    """What makes a record this one and no other; one system message stands before many."""
+    """Return the text by which a record is deduplicated: all content but the system message."""
     fields = json.loads(line)
     if "text" in fields:
         return str(fields["text"])

@@ -1,4 +1,7 @@
-"""What a check found, as facts for programs and as words for people."""
+"""The report of `collegium local data check`, as JSON data and as text.
+
+Shapes: N usable records.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -18,7 +21,14 @@ def build_check_report(
     result: CheckResult,
     split: Split | None,
 ) -> dict[str, Any]:
-    """All that was found; no word of a record is in it. ``split`` is there if files were written."""
+    """Summarize a data check as a JSON-serializable dict that contains no record text.
+
+    Args:
+        layouts: The files, each with its column layout.
+        data: The `data` section of the task spec.
+        result: The result of `DataChecker.check`.
+        split: The train/held-out split, or None if no files were written.
+    """
     usable = len(result.lines)
     strata_N = np.array(result.strata, dtype=np.int64)
     heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
@@ -54,7 +64,7 @@ def build_check_report(
 
 
 def format_check_report(report: Mapping[str, Any]) -> str:
-    """The facts as lines for a person."""
+    """Format the result of `build_check_report` as text for the terminal."""
     tokens, rejected = report["tokens"], report["not_usable"]
     total = report["usable"] + sum(reason["records"] for reason in rejected)
     over = tokens["over_limit"]

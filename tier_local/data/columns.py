@@ -1,11 +1,10 @@
-"""Which columns of a file are what: as ``--column`` says, else by their usual names.
+"""Detection of column roles (prompt, completion, …) from `--column` options and common column names.
 
-Known are the usual forms: ``messages``; prompt and completion; Alpaca's instruction, input and output;
-ShareGPT's conversations; text and label; question and answer, with or without options to choose from. A name
-counts whatever its capitals. ``outer.inner`` is a field inside another one.
+Recognized formats: `messages`, prompt/completion, Alpaca, ShareGPT, text/label, and question/answer with or
+without options. Names are case-insensitive, and `outer.inner` selects a nested field.
 
-People put files of several forms into one. So a question, an answer and a conversation can have several
-columns each, but only such as are never filled in in the same row: "label" beside "answer" is no answer.
+Users often concatenate datasets of different formats. The prompt, completion and messages roles can therefore
+have several columns each, as long as no row fills more than one of them.
 """
 
 import math
@@ -21,7 +20,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.training.records import InvalidRecordError
 
 Columns = Mapping[str, tuple[str, ...]]
-"""The columns by what they are, a name of ``COLUMN_ALIASES``."""
+"""Column names by role. The roles are the keys of `COLUMN_ALIASES`."""
 
 COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "messages": ("messages", "conversations", "conversation"),
@@ -34,7 +33,7 @@ COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "system": ("system", "system_prompt"),
     "stratum": ("stratum",),
 }
-"""What a column can be, and the names by which it is known, the most telling first."""
+"""The column names that are recognized for each role, in order of priority."""
 _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("messages",): "messages",
     ("conversations",): "ShareGPT",
@@ -49,15 +48,15 @@ _SAMPLE_ROWS = 1000
 
 
 def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    """The columns that WHAT=NAME or WHAT=NAME,NAME,… say.
+    """Parse `--column` values of the form `ROLE=NAME` or `options=NAME,NAME,…`.
 
     Raises:
-        InvalidInputError: one says nothing of the kind.
+        InvalidInputError: A value has an unknown role or no column name.
     """
     named = {}
     for option in options:
         key, _, names = option.partition("=")
-        # People also say "label=" for the answer, as the column would be called.
+        # Accept a role's aliases too, such as "answer=" or "label=" for the completion.
         role = (
             key
             if key in COLUMN_ALIASES
@@ -72,14 +71,22 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]:
-    """The file's columns, and those of which nothing is learnt.
+    """Assign a file's columns to roles.
+
+    Args:
+        file: The data file.
+        named: Columns that the user assigned; they override detection.
+
+    Returns:
+        The columns by role, and the names of the unused columns.
 
     Raises:
-        InvalidInputError: a named column is not there, or question and answer are not found.
+        InvalidInputError: A named column is missing, or there are neither messages nor a prompt and a
+            completion.
     """
     sample: list[Mapping[str, Any] | InvalidRecordError] = []
     together: set[frozenset[str]] = set()
-    # All rows: files are often put one behind the other.
+    # Scan all rows, because files are often concatenated.
     for row in file.rows():
         if len(sample) < _SAMPLE_ROWS:
             sample.append(row.fields)
@@ -98,7 +105,7 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     finder.find()
     columns = finder.columns
     is_known = "messages" in columns or {"prompt", "answer"} <= columns.keys()
-    # As pandas writes a table, or with the records under a name of their own.
+    # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
     if file.format == "JSON lines" and len(sample) == 1 and is_table:
         raise InvalidInputError(
@@ -116,7 +123,7 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
 
 
 def describe_format(columns: Columns) -> str:
-    """What people call files with such columns."""
+    """Return the common name of the dataset format with these columns, such as `Alpaca`."""
     main = [columns[role] for role in _MAIN_ROLES if role in columns]
     if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
         return "several forms"
@@ -124,16 +131,18 @@ def describe_format(columns: Columns) -> str:
 
 
 def has_value(value: object) -> bool:
-    """Whether a field is filled in; tables with gaps have NaN for a number."""
+    """Return whether a cell is filled in, that is, not None, blank or NaN."""
     if isinstance(value, str):
         return bool(value.strip())
     return value is not None and not (isinstance(value, float | Decimal) and math.isnan(value))
 
 
 class _ColumnFinder:
-    """Finds columns by their names.
+    """Matches column names to roles.
 
-    ``names`` are those that the file has, and ``together`` has the main ones that are filled in in one row.
+    Args:
+        names: The file's column names.
+        together: Each combination of prompt, completion and messages columns that is filled in some row.
     """
 
     def __init__(self, names: Iterable[str], together: Collection[frozenset[str]]) -> None:
@@ -144,7 +153,7 @@ class _ColumnFinder:
         self.columns: dict[str, tuple[str, ...]] = {}
 
     def use_named(self, path: Path, named: Columns) -> None:
-        """Take those that somebody named. Raises InvalidInputError where one is not there."""
+        """Assign the columns that the user named. Raises `InvalidInputError` if one is missing."""
         for role, names in named.items():
             for name in names:
                 if not self._matching(name):
@@ -152,7 +161,7 @@ class _ColumnFinder:
             self.columns[role] = tuple(self._matching(name)[0] for name in names)
 
     def find(self) -> None:
-        """Find the others."""
+        """Detect the columns for the remaining roles."""
         if self.columns.keys() & {"prompt", "answer"}:
             self._find_prompt_columns()
         elif "messages" not in self.columns:
@@ -165,13 +174,13 @@ class _ColumnFinder:
         self._detect("prompt", "answer", "context", "options")
         if "instruction" in self._taken():
             self._detect("input", "history")
-        # "a" can be the question, if --column says so.
+        # Columns a, b, c, … are options, unless `--column` gave them another role.
         letters = tuple(takewhile((self._present.keys() - self._taken()).__contains__, ascii_lowercase))
         if "options" not in self.columns and len(letters) > 1:
             self.columns["options"] = tuple(self._matching(letter)[0] for letter in letters)
 
     def _has_prompt_rows_without(self, columns: Collection[str]) -> bool:
-        """Whether there are rows that have none of the columns, and a question and an answer."""
+        """Return whether some row has a prompt and a completion, but none of `columns`."""
         return any(
             all(
                 not row.isdisjoint(chain(*map(self._matching, COLUMN_ALIASES[part])))
@@ -194,12 +203,12 @@ class _ColumnFinder:
                 self.columns[role] = tuple(found)
 
     def _is_exclusive(self, name: str, others: Collection[str]) -> bool:
-        """Whether it is filled in somewhere, and never beside one of the others."""
+        """Return whether the column is filled in some row, and never together with one of `others`."""
         rows = [row for row in self._together if name in row]
         return bool(rows) and all(row.isdisjoint(others) for row in rows)
 
     def _matching(self, name: str) -> list[str]:
-        """The columns of this name whatever their capitals, that with the same ones first."""
+        """Return the columns that match `name` case-insensitively, an exact match first."""
         return sorted(self._present.get(name.strip().casefold(), ()), key=lambda column: column != name)
 
     def _taken(self) -> set[str]:
@@ -213,7 +222,7 @@ def _main_names(fields: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _names(fields: Mapping[str, Any]) -> Iterator[str]:
-    """The names of the fields, and of those inside them as ``outer.inner``."""
+    """Yield all field names, nested ones as `outer.inner`."""
     pending = [("", fields)]
     while pending:
         outer, within = pending.pop()

@@ -1,7 +1,8 @@
-"""A first draft of a task, from a base model and the data that it shall learn, with a reason for each value.
+"""Generation of a draft task spec from a base model and a sample of the data.
 
-It is TOML, because people change it, and JSON has no comments. Of the records only the names of labels and
-strata are in it, and of those only what several records have: what one record has may be a patient's name.
+The draft is TOML, so that comments can explain each value. From the data it contains only a shared system
+prompt and the names of labels and strata, and only names that several records share: a value that occurs once
+could be a patient's name.
 """
 
 from __future__ import annotations
@@ -35,18 +36,18 @@ if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
 _MIN_RECORDS = 3
-"""Of a label or a stratum, to be named."""
+"""Records that a label or stratum needs to appear in the draft."""
 _RARE_SPELLING = 0.1
-"""Of the records that have the common one."""
+"""A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 _MAX_NAMES = 1000
-"""Labels or strata; a task takes no more. ICD codes are many, and are chosen all the same."""
+"""Maximum number of labels or strata in a task. High enough to classify ICD codes."""
 _MAX_NAME_CHARACTERS = 80
 _MAX_SYSTEM_CHARACTERS = 10_000
 _MAX_LABELS_IN_PROMPT = 20
 _SAMPLE_RECORDS = 2000
 _TOKENS_STEP = 64
 _MAX_COMPLETION_TOKENS = 1024
-"""Memory grows with the longest record, and of a long answer the beginning is learnt all the same."""
+"""Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
 _MIN_COVERAGE = 0.9
 
 _ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
@@ -54,7 +55,7 @@ _ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
 
 @dataclass
 class _DatasetStats:
-    """What the records have in common."""
+    """Counts over a dataset, used to choose between a chat and a classification task."""
 
     records: int = 0
     options: int = 0
@@ -64,7 +65,7 @@ class _DatasetStats:
     strata: Counter[str] = field(default_factory=Counter)
 
     def add(self, conversation: Conversation) -> None:
-        """Look at one more."""
+        """Count one record."""
         turns = conversation.turns
         systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
         self.records += 1
@@ -76,7 +77,7 @@ class _DatasetStats:
             self.strata[conversation.stratum] += 1
 
     def labels(self) -> tuple[str, ...] | None:
-        """The answers in order, if they are short and come again and again."""
+        """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
         if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
         return _frequent_names(_merge_spellings(self.completions), self.records)
@@ -90,10 +91,16 @@ class _DatasetStats:
 def build_draft(
     source: Source, model: Path, tokenizer: PreTrainedTokenizerFast, layouts: Mapping[RowFile, Layout]
 ) -> str:
-    """The text of a draft for the base model in the folder ``model`` and the records of the files.
+    """Return a draft task spec, as TOML, with settings that suit the model and the data.
+
+    Args:
+        source: The base model's source, as the draft will name it.
+        model: Local folder of the base model.
+        tokenizer: The base model's tokenizer.
+        layouts: The data files, each with its column layout.
 
     Raises:
-        InvalidInputError: no record of the files can be used.
+        InvalidInputError: The files have no usable record.
     """
     stats, rejected = _DatasetStats(), Counter[str]()
     for conversation in _conversations(layouts, rejected):
@@ -122,7 +129,7 @@ def _sample_lengths(
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, Layout],
 ) -> tuple[ChatData | ChoicesData, list[tuple[int, int]]]:
-    """How the records are asked by a template, and how many tokens some of them and their questions have."""
+    """Build the `data` section for a template; also return sampled (total, prompt) token counts."""
     data = _build_data_spec(stats, template)
     checker = DataChecker(data, tokenizer)
     lengths, rejected = [], Counter[str]()
@@ -139,14 +146,14 @@ def _sample_lengths(
 def _conversations(
     layouts: Mapping[RowFile, Layout], rejected: Counter[str] | None = None
 ) -> Iterator[Conversation]:
-    """What can be read; why the rest cannot is counted in ``rejected``."""
+    """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
     for file, layout in layouts.items():
         for row in file.rows():
             try:
                 if isinstance(row.fields, InvalidRecordError):
                     raise row.fields
                 conversation = layout.parse_row(row.fields)
-                # What cannot be written as a line cannot be written into a draft either.
+                # Reject text that cannot be encoded; it could not be written to the draft either.
                 conversation.to_json_line(_ANY_CHAT)
             except InvalidRecordError as error:
                 if rejected is not None:
@@ -156,12 +163,12 @@ def _conversations(
 
 
 def _most_common_reason(rejected: Counter[str]) -> str:
-    """The commonest reason; it quotes no record."""
+    """Format the most frequent rejection reason as a suffix for an error message."""
     return f"; mostly: {rejected.most_common(1)[0][0]}" if rejected else ""
 
 
 def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
-    """The names in order that several records have, if nearly all records have one of these."""
+    """Return the sorted names that several records share, if they cover nearly all records."""
     common = sorted(
         name
         for name, count in names.items()
@@ -172,7 +179,7 @@ def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None
 
 
 def _merge_spellings(completions: Counter[str]) -> Counter[str]:
-    """The answers, rare spellings of one counted as the common one; "Aa" and "aa" can be genotypes."""
+    """Merge rare spellings into the common one. Frequent ones stay: "Aa" and "aa" can be genotypes."""
     merged = Counter[str]()
     common: dict[str, str] = {}
     for completion, count in completions.most_common():
@@ -186,7 +193,7 @@ def _round_up_tokens(tokens: float) -> int:
 
 
 def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
-    """The part ``data`` of the spec, with no limit of tokens yet."""
+    """Build the spec's `data` section, without a token limit."""
     labels = stats.labels()
     if labels is None:
         return ChatData(
@@ -199,7 +206,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
-        # A prompt has one place for the record's text.
+        # The prompt must contain "{text}" exactly once.
         hint = f"\n\nAnswer with one of: {', '.join(labels)}."
     return ChoicesData(
         kind="choices",
@@ -214,7 +221,15 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
 def render_draft(
     source: Source, data: ChatData | ChoicesData, parameters: int, max_tokens: int, fitting: float
 ) -> str:
-    """A draft whose records have at most ``max_tokens`` tokens, as the share ``fitting`` of them has."""
+    """Render a draft task spec as commented TOML.
+
+    Args:
+        source: The base model's source.
+        data: The `data` section; its `max_tokens` and `too_long` are ignored.
+        parameters: The base model's parameter count, which selects the defaults.
+        max_tokens: The maximum sequence length.
+        fitting: Fraction of the records that fit into `max_tokens`.
+    """
     preset = select_preset(parameters)
     completion = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
@@ -309,5 +324,5 @@ def _data_lines(data: ChatData | ChoicesData) -> str:
 
 
 def _toml(value: object) -> str:
-    """JSON's texts, numbers and lists are TOML's, but for one character."""
+    """Format a string, number or list as TOML, which is JSON with DEL escaped."""
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -1,7 +1,6 @@
-"""The record that a row makes, once it is known which of its fields are question and answer (``columns``).
+"""Conversion of a file's rows to records, given the roles of its columns.
 
-What comes out is a line as ``tier_local.training.records`` reads it; whether it is a record of the task is
-decided there and not here.
+The output is a JSON line for `tier_local.training.records`, which does the validation against the task.
 """
 
 import json
@@ -34,7 +33,7 @@ _ROLE_ALIASES = {
     "model": "assistant",
 }
 _ROLE_KEYS, _CONTENT_KEYS = ("role", "from", "speaker"), ("content", "value", "text")
-"""What the parts of a turn are called."""
+"""Keys under which datasets store a message's role and content."""
 _SHOWN_UNUSED = 12
 
 Turn = dict[str, Any]
@@ -42,9 +41,12 @@ Turn = dict[str, Any]
 
 @dataclass(frozen=True)
 class Conversation:
-    """What a row says: who said what, and in which stratum it is, if it says so.
+    """One row, normalized to chat messages.
 
-    ``choice`` is the last answer as a letter and as the words of that option, where the row has options.
+    Attributes:
+        turns: The messages, each with `role` and `content`.
+        stratum: The row's stratum, if it names one.
+        choice: In a multiple-choice row, the letter and text of the correct option.
     """
 
     turns: tuple[Turn, ...]
@@ -52,10 +54,10 @@ class Conversation:
     choice: tuple[str, str] | None = None
 
     def to_json_line(self, data: ChatData | ChoicesData) -> bytes:
-        """The line that a trainer reads for a task with such data.
+        """Serialize the row as a JSON line in the format of the task's `data` section.
 
         Raises:
-            InvalidRecordError: it has no place in a task of choices, or bytes that are no characters.
+            InvalidRecordError: The row does not fit a classification task, or is not valid Unicode.
         """
         if isinstance(data, ChatData):
             return _json({"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {}))
@@ -74,12 +76,12 @@ class Conversation:
 
 
 def normalize_label(text: object) -> str:
-    """What people mean alike: "Yes", "yes" and "yes."."""
+    """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
     return str(text).casefold().strip(" .")
 
 
 def _match_label(text: object, labels: Sequence[str]) -> object:
-    """The label that the words are but for capitals and a full stop, if there is one such label."""
+    """Return the only label that matches `text` after normalization, or else `text` unchanged."""
     if text in labels:
         return text
     alike = [label for label in labels if normalize_label(label) == normalize_label(text)]
@@ -88,26 +90,31 @@ def _match_label(text: object, labels: Sequence[str]) -> object:
 
 @dataclass(frozen=True)
 class Layout:
-    """Which columns of a file are what. Options may be several; of others, a row fills in one."""
+    """The roles of a file's columns, and the parser for its rows.
+
+    A role may have several columns. For `options` each holds one option; for other roles the first filled one
+    is used.
+    """
 
     columns: Columns
     unused: tuple[str, ...] = ()
-    """The other columns, of which nothing is learnt."""
+    """Columns without a role, which are ignored."""
     option_parser: OptionParser = match_letter
-    """How answers name an option, where there are options."""
+    """How completions refer to options in multiple-choice data."""
 
     @classmethod
     def detect(cls, file: RowFile, named: Columns) -> "Layout":
-        """Take the columns that are ``named``, and find the others by their names.
+        """Detect a file's layout. Columns in `named` override detection.
 
         Raises:
-            InvalidInputError: a named column is not there, or question and answer are not found.
+            InvalidInputError: Required columns are missing, or it is unclear whether options are numbered
+                from 0 or 1.
         """
         columns, unused = detect_columns(file, named)
         layout = cls(columns, unused)
         if "options" not in columns:
             return layout
-        # All rows, because files are often sorted by their answers.
+        # Use all rows, because files are often sorted by label.
         if (option_parser := infer_option_parser(layout._completions_with_options(file))) is None:
             raise InvalidInputError(
                 f"{file.path}: the answers are numbers, and none shows whether the first option is 0 or 1; "
@@ -125,10 +132,10 @@ class Layout:
         return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
-        """What the row says.
+        """Convert a row's fields to a conversation.
 
         Raises:
-            InvalidRecordError: there is no question or no answer in it.
+            InvalidRecordError: The prompt or completion is missing, or a field is malformed.
         """
         stratum = self._text(fields, "stratum") or None
         system = _text("system", _join_text_parts(self._value(fields, "system")))
@@ -173,7 +180,7 @@ class Layout:
         return [_turn("user", "\n".join(part for part in parts if part))]
 
     def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
-        """Alpaca's earlier turns: pairs of question and answer."""
+        """Parse Alpaca's `history` column, a list of (prompt, completion) pairs."""
         pairs = _parse_cell(self._value(fields, "history")) or []
         try:
             return [
@@ -207,14 +214,14 @@ class Layout:
         return options
 
     def _completions_with_options(self, file: RowFile) -> Iterator[tuple[str, Sequence[str]]]:
-        """All answers with the options that they are for."""
+        """Yield each row's completion with its options."""
         for row in file.rows():
             with suppress(InvalidRecordError):
                 if isinstance(row.fields, Mapping):
                     yield self._text(row.fields, "answer"), self._options(row.fields)
 
     def _choice(self, fields: Mapping[str, Any], options: Sequence[str]) -> tuple[str, str]:
-        """The option that the answer names, as its letter and its words."""
+        """Return the letter and text of the option that the completion refers to."""
         index = self.option_parser(self._text(fields, "answer"), options)
         if index is None:
             raise InvalidRecordError("answer", "none of the options")
@@ -222,10 +229,15 @@ class Layout:
 
 
 def load_records(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
-    """All records of a file in any form; ``columns`` as for ``parse_column_options``.
+    """Load all records from a file in any supported format.
+
+    Args:
+        path: The data file.
+        columns: `--column` values, each `ROLE=NAME`.
+        data: The `data` section of the task spec.
 
     Raises:
-        InvalidInputError: it cannot be read, or a record is not one of the task.
+        InvalidInputError: The file cannot be read, or a record does not fit the task.
     """
     file, reader = RowFile.detect(path), RecordReader(data)
     layout = Layout.detect(file, parse_column_options(columns))
@@ -241,7 +253,7 @@ def load_records(path: Path, columns: Sequence[str], data: ChatData | ChoicesDat
 
 
 def _sort_options(options: Mapping[str, Any]) -> list[Any]:
-    """Options as they are lettered, whatever stands first; others as they stand."""
+    """Return the options sorted by key if the keys are letters, otherwise in their given order."""
     letters = sorted(name.upper() for name in options)
     if not all(len(letter) == 1 and letter in ascii_uppercase for letter in letters):
         return list(options.values())
@@ -267,7 +279,7 @@ def _turn(role: object, content: object) -> Turn:
 
 
 def _join_text_parts(content: object) -> object:
-    """A text that is in parts, as the interfaces of chat services have it; others as they are."""
+    """Join OpenAI-style content parts into one string; return other values unchanged."""
     if isinstance(content, list) and all(map(_is_text, content)):
         return "\n".join(str(part["text"]) for part in content)
     return content
@@ -278,12 +290,12 @@ def _is_text(part: object) -> bool:
 
 
 def _has_turns(value: object) -> bool:
-    """Whether it is a list of who said what; a list of texts is one text."""
+    """Return whether the value is a list of messages, as opposed to text or a list of strings."""
     return isinstance(value, list) and any(isinstance(part, Mapping) for part in value)
 
 
 def _trim_turns(turns: list[Turn]) -> list[Turn]:
-    """Without a greeting before the first question and a last word after the last answer."""
+    """Drop assistant greetings before the first prompt and user messages after the last completion."""
     system = [turn for turn in turns[:1] if turn["role"] == "system"]
     dialogue = turns[len(system) :]
     while len(dialogue) > 2 and dialogue[0]["role"] == "assistant":
@@ -294,7 +306,7 @@ def _trim_turns(turns: list[Turn]) -> list[Turn]:
 
 
 def _turns(field: str, value: Any, role: str) -> list[Turn]:
-    """A list of turns, or the one that a text is; what is wrong in a turn, the trainer's code says."""
+    """Convert a message list or a text to messages. `RecordReader` validates them later."""
     value = _parse_cell(value) if field == "messages" else value
     if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
@@ -320,7 +332,7 @@ def _turns(field: str, value: Any, role: str) -> list[Turn]:
 
 
 def _parse_cell(value: Any) -> Any:
-    """What a cell of a table holds, where other formats have lists: JSON, or Python as pandas writes it."""
+    """Parse a cell that holds JSON or a Python literal, as pandas writes lists to CSV."""
     if not isinstance(value, str):
         return value
     text = value.strip()
@@ -328,7 +340,7 @@ def _parse_cell(value: Any) -> Any:
         return json.loads(text) if text else None
     with suppress(ValueError, SyntaxError, RecursionError, MemoryError):
         found = literal_eval(text)
-        # Of numpy's lists, which have no commas, Python would make one long text.
+        # Require a round trip: NumPy prints lists without commas, which Python would concatenate.
         if repr(found) == text:
             return found
     return value
@@ -342,10 +354,10 @@ def _text(field: str, value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int | float | Decimal):
-        # Tables with gaps hold their whole numbers as floats.
+        # Integer columns with missing values are stored as floats.
         return str(int(value)) if value == int(value) else str(value)
     if isinstance(value, list):
-        # Of an answer that several people gave, one is enough.
+        # Drop duplicates, such as the same completion from several annotators.
         return "\n".join(dict.fromkeys(_text(field, part) for part in value))
     raise InvalidRecordError(field, "neither text nor a number")
 

@@ -1,4 +1,4 @@
-"""How large a base model is, and how models of its size are trained."""
+"""Model size and context length, default hyperparameters by size, and cost estimates."""
 
 from dataclasses import dataclass
 from math import prod
@@ -14,7 +14,7 @@ from tier_local.training.model_files import list_model_files
 
 @dataclass(frozen=True)
 class SizePreset:
-    """What suits models of at most so many parameters."""
+    """Default training settings for models with at most `parameters` parameters."""
 
     parameters: float
     learning_rate: float
@@ -23,33 +23,39 @@ class SizePreset:
 
 
 _PRESETS = (
-    # The demo's model of 135 million learns with this rate; 1e-4 to 2e-4 is usual from 7 billion on.
+    # 2e-3 works for the demo's 135M model; 1e-4 to 2e-4 is common from 7B upwards.
     SizePreset(5e8, 2e-3, "float32", gradient_checkpointing=False),
     SizePreset(4e9, 5e-4, "bfloat16", gradient_checkpointing=True),
     SizePreset(3e10, 2e-4, "bfloat16", gradient_checkpointing=True),
     SizePreset(float("inf"), 1e-4, "bfloat16", gradient_checkpointing=True),
 )
 _MICRO_BATCH_TOKENS = 1024
-"""More are not faster, and take more memory."""
+"""Target tokens per micro-batch. Larger ones use more memory without being faster."""
 _BLOCK_WIDTHS = 40
-"""So many numbers a block takes for each token, by the hidden size; measured with SmolLM2-135M. Half of them
-are memory that was given back and is not used again, and so gradient_checkpointing saves no more than half."""
+"""Activation memory per block and token, in multiples of the hidden size (measured on SmolLM2-135M).
+
+Half of it is freed memory that is not reused, so gradient checkpointing saves at most half.
+"""
 _CORE_OPERATIONS_PER_S = 1e11
-"""SmolLM2-135M takes 7 to 8 s for 1,024 tokens."""
+"""FLOP/s of one CPU core: SmolLM2-135M trains on 1,024 tokens in 7 to 8 s."""
 
 
 def select_preset(parameters: int) -> SizePreset:
-    """What suits a model with so many parameters."""
+    """Return the default training settings for a model with this many parameters."""
     return next(preset for preset in _PRESETS if parameters <= preset.parameters)
 
 
 def suggest_micro_batch_size(max_tokens: int) -> int:
-    """How many records of a batch to compute at a time."""
+    """Return a micro-batch size, from 1 to 4, for sequences of up to `max_tokens` tokens."""
     return max(1, min(4, _MICRO_BATCH_TOKENS // max_tokens))
 
 
 def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
-    """About the most that a step takes: bytes of memory beside the model, and seconds of a processor core."""
+    """Estimate the worst-case cost of one training step for the base model in `folder`.
+
+    Returns:
+        Memory in bytes, excluding the model's weights, and time in CPU core-seconds.
+    """
     from transformers import AutoConfig
 
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
@@ -62,26 +68,26 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     if spec.adapter.method == "full":
         # Gradients and the optimiser's two moments, in float32.
         memory_bytes += 12 * parameters
-    # Two for each weight on the way up, and four on the way back.
+    # Per parameter and token: 2 FLOPs in the forward pass and 4 in the backward pass.
     operations = 6 * parameters * training.batch_size * spec.data.max_tokens
     return memory_bytes, operations / _CORE_OPERATIONS_PER_S
 
 
 def count_parameters(folder: Path) -> int:
-    """How many numbers the weights in a model's folder are."""
+    """Count the parameters of the model in `folder`, reading only its safetensors headers."""
     count = 0
     for name in list_model_files(folder):
         if name.endswith(".safetensors"):
             with safe_open(folder / name, framework="numpy") as weights:
                 shapes = [weights.get_slice(tensor).get_shape() for tensor in weights.keys()]  # noqa: SIM118
-            # What has four dimensions is a mask: GPT-2's and Pythia's files have one for each block.
+            # 4-D tensors are attention masks, which GPT-2 and Pythia checkpoints store for each block.
             count += sum(prod(shape) for shape in shapes if len(shape) < 4)
     return count
 
 
 def get_context_length(folder: Path) -> int | None:
-    """How many tokens the model was made for; None where its configuration does not say."""
-    # Families have several names for it, which transformers knows.
+    """Return the model's maximum sequence length, or None if its config does not state one."""
+    # AutoConfig maps each architecture's own name for it to `max_position_embeddings`.
     from transformers import AutoConfig
 
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
@@ -90,10 +96,12 @@ def get_context_length(folder: Path) -> int | None:
 
 
 def require_fits_context(spec: TaskSpec, folder: Path) -> None:
-    """Families that learnt each place of a text cannot read behind the last one, and others do it badly.
+    """Check that the task's `max_tokens`, plus virtual tokens, fits the model's context length.
+
+    Beyond it, models with learned position embeddings fail, and others degrade.
 
     Raises:
-        InvalidInputError: the task's records may be longer than the model in ``folder`` reads.
+        InvalidInputError: The task allows longer sequences than the model in `folder`.
     """
     context_length = get_context_length(folder)
     longest = spec.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)

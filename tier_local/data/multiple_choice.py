@@ -1,7 +1,7 @@
-"""Which option an answer names. People write a letter, the option's words, or its number from 0 or from 1.
+"""Multiple-choice data: matching answers to options by letter, text, or zero- or one-based index.
 
-One answer alone does not say which of these it is: "3" can be an option's number and the words of another
-one, and "A" a blood group. All answers of a file together do.
+A single answer is ambiguous: "3" can be an index or an option's text, and "A" can be a blood group. The
+convention is therefore inferred from all rows of a file.
 """
 
 import re
@@ -10,11 +10,14 @@ from collections.abc import Callable, Iterable, Sequence
 from string import ascii_uppercase
 
 OptionParser = Callable[[str, Sequence[str]], int | None]
-"""The place of the option that an answer names, or None."""
+"""Takes an answer and the options; returns the index of the option it refers to, or None."""
 
 
 def match_letter(answer: str, options: Sequence[str]) -> int | None:
-    """``B``, ``b)``, or the letter with the option's own words: "E. coli" is no fifth option."""
+    """Return the option index for an answer such as `B`, `b)` or `B. <option text>`, or None.
+
+    The text must be that option's, so "E. coli" is not read as the fifth option.
+    """
     letter = re.fullmatch(r"\(?([A-Za-z])[).:]?", answer)
     if letter is not None:
         return _index_if_valid(ascii_uppercase.index(letter[1].upper()), options)
@@ -24,17 +27,17 @@ def match_letter(answer: str, options: Sequence[str]) -> int | None:
 
 
 def match_text(answer: str, options: Sequence[str]) -> int | None:
-    """The option's own words."""
+    """Return the index of the option whose text equals the answer, or None."""
     return _find_option(answer, options)
 
 
 def match_zero_based(answer: str, options: Sequence[str]) -> int | None:
-    """A number, where the first option is 0."""
+    """Return the option index for a numeric answer that counts from 0, or None."""
     return _index_if_valid(int(answer), options) if answer.isdecimal() else None
 
 
 def match_one_based(answer: str, options: Sequence[str]) -> int | None:
-    """A number, where the first option is 1."""
+    """Return the option index for a numeric answer that counts from 1, or None."""
     return _index_if_valid(int(answer) - 1, options) if answer.isdecimal() else None
 
 
@@ -42,9 +45,9 @@ _PARSERS: tuple[OptionParser, ...] = (match_letter, match_text, match_zero_based
 
 
 def infer_option_parser(rows: Iterable[tuple[str, Sequence[str]]]) -> OptionParser | None:
-    """What makes sense of the most answers, each of which comes with its options.
+    """Return the parser that matches the most (answer, options) pairs.
 
-    None: they are numbers, and nothing shows which the first option's is.
+    Returns None if the answers are numbers that fit counting from 0 and from 1 equally well.
     """
     matches = Counter(
         parser for answer, options in rows for parser in _PARSERS if parser(answer, options) is not None
@@ -56,7 +59,7 @@ def infer_option_parser(rows: Iterable[tuple[str, Sequence[str]]]) -> OptionPars
 
 
 def format_question(question: str, options: Sequence[str]) -> str:
-    """A question with its options under it, each behind its letter."""
+    """Format a question, followed by its options labelled A, B, C and so on."""
     lines = (f"{letter}. {option}" for letter, option in zip(ascii_uppercase, options, strict=False))
     return "\n".join([f"Question: {question}", "Options:", *lines])
 

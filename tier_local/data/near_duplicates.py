@@ -1,12 +1,14 @@
-"""Which texts are nearly the same: a letter saved twice, a note that was copied forward.
+"""Near-duplicate detection, for letters that were saved twice or notes that were copied forward.
 
-MinHash (Broder 1997) over all runs of eight bytes, so that it needs no words and works for every language;
-candidates come from bands of equal minima (locality-sensitive hashing: Leskovec, Rajaraman, Ullman, *Mining
-of Massive Datasets*, ch. 3). What nearly all texts begin with, such as one instruction in front of each,
-tells nothing about a text and is left out. What they have in common elsewhere counts: most may be copies of
-one. Dates are left out first, or one letter with many dates at its end would be taken for an instruction.
+Uses MinHash (Broder 1997) over 8-byte shingles, which needs no word segmentation and works for any language.
+Candidates come from banded locality-sensitive hashing (Leskovec, Rajaraman, Ullman, *Mining of Massive
+Datasets*, ch. 3).
 
-Shapes: N texts, D of them with other minima, S runs of a text, H hash functions, R of them in a band.
+A prefix that nearly all texts share, such as an instruction, is ignored. Text shared elsewhere counts,
+because most records may be copies of one. Dates are removed first; otherwise one letter, repeated with
+different dates at its end, would look like an instruction.
+
+Shapes: N texts, D distinct signatures, S shingles of a text, H hash functions, R hashes per band.
 """
 
 import re
@@ -20,13 +22,13 @@ _SHINGLE_BYTES = 8
 _H = 64
 _R = 4
 _MIN_SIMILARITY = 0.7
-"""Of the runs that two texts have together, the part that both have (Jaccard)."""
+"""Estimated Jaccard similarity from which two texts are near-duplicates."""
 _PREFIX_OUTLIER_FRACTION = 0.1
-"""Of the texts, so many may lack the beginning that the others share, at either end of their order."""
+"""Fraction of the sorted texts, at each end, that may lack the common prefix."""
 _MAX_SHINGLES = 256
-"""Of a text; more would take longer and tell hardly more."""
+"""Shingles used per text. More would be slower and hardly more accurate."""
 _DATE = re.compile(
-    # The look ahead is for speed.
+    # The lookahead is only for speed.
     r"(?=\d)(?<!\d)(?:"
     r"(?:19|20)\d\d[-./]\d\d?[-./]\d\d?"  # 2026-03-14
     r"|\d\d?[-./]\d\d?[-./](?:19|20)?\d\d"  # 14.03.2026, 3/14/26
@@ -34,7 +36,7 @@ _DATE = re.compile(
     r")(?:[ tT]\d\d?(?::\d\d)+)?(?!\d)"
 )
 
-# RandomState and not Generator: numpy promises that its stream never changes.
+# NumPy guarantees a stable stream for RandomState, but not for Generator.
 _RANDOM = np.random.RandomState(20260101)
 _FACTORS_H = _RANDOM.randint(0, 1 << 32, _H, dtype=np.uint32) | np.uint32(1)
 _OFFSETS_H = _RANDOM.randint(0, 1 << 32, _H, dtype=np.uint32)
@@ -42,18 +44,19 @@ _FACTORS_R = _RANDOM.randint(0, 1 << 63, _R, dtype=np.uint64) | np.uint64(1)
 
 
 def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
-    """The number of each text's group (N). Near copies are in one group, and so are copies of copies.
+    """Return a group id for each text, int64 `(N,)`, which near-duplicates share transitively.
 
-    The groups do not depend on the order of the texts.
+    The grouping does not depend on the order of the texts.
     """
     texts = [_DATE.sub("", text) for text in texts]
     return _groups(texts, _common_prefix(texts))
 
 
 def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
-    """The groups (N) if what nearly all begin with is no instruction, and counts; None if there is no such.
+    """Group near-duplicates without ignoring the common prefix; return None if there is no prefix.
 
-    One letter with a name behind it looks just like one instruction with a word behind it: only people know.
+    One letter followed by different names looks like one instruction followed by different inputs. Only the
+    user can tell which it is, so this grouping is used for a warning.
     """
     texts = [_DATE.sub("", text) for text in texts]
     return _groups(texts, "") if _common_prefix(texts) else None
@@ -84,22 +87,22 @@ def _groups(texts: Sequence[str], prefix: str) -> NDArray[np.int64]:
 
 
 def _common_prefix(texts: Sequence[str]) -> str:
-    """What nearly all of the texts begin with; in order, those that begin alike are neighbours."""
+    """Return the prefix that nearly all texts share, by comparing two texts in sorted order."""
     if not texts:
         return ""
-    # Each once: of a record that is there many times, nothing would be left to find its near copies by.
+    # Deduplicate first, or a very frequent record would become the prefix and hide its near-duplicates.
     ordered = sorted(set(texts))
     others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
     letters = zip(ordered[others], ordered[-1 - others], strict=False)
     prefix = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], letters))
-    # What differs right behind it is in as many runs as elsewhere.
+    # Keep its last characters, so that the following text occurs in as many shingles as any other.
     return prefix[: 1 - _SHINGLE_BYTES]
 
 
 def _hash_shingles(text: str) -> NDArray[np.uint32]:
-    """A hash of each run of eight bytes (S)."""
+    """Hash every 8-byte window of the text; return uint32 `(S,)`."""
     data = text.encode().ljust(_SHINGLE_BYTES)
-    # A number begins at every byte, over the seven that follow.
+    # An overlapping view, with one uint64 starting at every byte.
     shingles_S: NDArray[np.uint64] = np.ndarray(
         (len(data) - _SHINGLE_BYTES + 1,), dtype="<u8", buffer=data, strides=(1,)
     )
@@ -108,7 +111,7 @@ def _hash_shingles(text: str) -> NDArray[np.uint32]:
 
 def _minhash(shingles_S: NDArray[np.uint32]) -> NDArray[np.uint32]:
     if len(shingles_S) > _MAX_SHINGLES:
-        # Two texts that are nearly the same have nearly the same smallest hashes.
+        # Bottom-k sample: near-duplicates have nearly the same smallest hashes.
         shingles_S = np.partition(shingles_S, _MAX_SHINGLES)[:_MAX_SHINGLES]
     minima_H: NDArray[np.uint32] = (_FACTORS_H[:, None] * shingles_S + _OFFSETS_H[:, None]).min(axis=1)
     return minima_H

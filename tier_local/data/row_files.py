@@ -1,9 +1,7 @@
-"""Rows out of files as people have them: JSON lines, a JSON array, CSV or TSV, Parquet, Arrow; packed or not.
+"""Streaming readers for JSON Lines, JSON arrays, CSV, TSV, Parquet and Arrow, compressed or not.
 
-What a file is, its first bytes say, not its name. Nothing is unpacked to disk, and never is more of a file in
-memory than a few rows.
-
-A row that cannot be read is given as its fault, which quotes nothing of it.
+The format is detected from the content, not the file name. Nothing is decompressed to disk, and only a few
+rows are in memory at a time. An unreadable row is yielded as an error that does not quote it.
 """
 
 import bz2
@@ -47,19 +45,19 @@ _TABLE_MAGIC: Mapping[bytes, FileFormat] = {
     b"\xff\xff\xff\xff": "Arrow",
     _FEATHER: "Arrow",
 }
-"""Arrow's streams are what ``save_to_disk`` of the library datasets writes, and its files are Feather."""
+"""Magic bytes of Parquet, Arrow streams (from `datasets`' `save_to_disk`) and Feather files."""
 _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
 _MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
-"""What databases and libraries write into a table where there is nothing; "None" and "N/A" can be answers."""
+"""CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
 _CHUNK_BYTES = 1 << 20
 _MAX_CHARACTERS = 1 << 24
-"""Of a row with all its fields; what a trainer takes of it is bounded by ``records.MAX_RECORD_BYTES``."""
+"""Maximum length of a row with all its columns. `records.MAX_RECORD_BYTES` limits the part used."""
 _MAX_LINES = 100
-"""Of a record in a table whose quotation marks do not match."""
+"""Lines that a CSV row with unbalanced quotes may span before the whole file is rejected."""
 _CONTROL = re.compile("[\0-\x08\x0e-\x1f]")
 _MAX_CONTROL = 0.02
-"""Of a text's characters. Exports of databases have a NUL here and there, and binary files many."""
+"""Fraction of control characters above which a file is binary. Database exports contain a few NULs."""
 _BROKEN = re.compile("[\udc80-\udcff]")
 _NOT_ASCII = re.compile("[^\x00-\x7f\udc80-\udcff]")
 _SAMPLE_BYTES = 1 << 18
@@ -67,9 +65,9 @@ _ERAS = EncodingEra.MODERN_WEB | EncodingEra.LEGACY_MAC
 _LATIN = ("cp1250", "cp1252", "cp1254", "cp1257", "cp1258")
 _LATIN_OF_MACS = ("mac-roman", "mac-latin2", "mac-turkish", "mac-iceland")
 _NON_LATIN_RUN = re.compile(b"[\x80-\xff]{3,}")
-"""Words in letters that are no Latin ones; among Latin ones an accent stands alone."""
+"""Matches words in non-Latin scripts. In Latin scripts, non-ASCII bytes mostly occur singly."""
 _MIN_CONFIDENCE = 0.08
-"""Of chardet: whole sentences have more, and a word or a sign looks like many things."""
+"""Minimum chardet confidence. Whole sentences score higher; a single word or symbol is ambiguous."""
 _DAMAGED = (EOFError, zlib.error, lzma.LZMAError, UnicodeError, gzip.BadGzipFile, zipfile.BadZipFile)
 _BETWEEN = re.compile(r"[\s,]*")
 _LINE_ENDS = ("\n", "\r")
@@ -78,7 +76,12 @@ _SEPARATORS = "\t;,|"
 
 @dataclass(frozen=True)
 class Row:
-    """A row's fields by name, or why it has none. ``position`` counts the file's units from 1."""
+    """One row of a data file.
+
+    Attributes:
+        number: Position in the file, from 1, in units of `RowFile.unit`.
+        fields: The values by column name, or the error if the row is unreadable.
+    """
 
     number: int
     fields: Mapping[str, Any] | InvalidRecordError
@@ -86,7 +89,7 @@ class Row:
 
 @dataclass(frozen=True)
 class RowFile:
-    """A file, and what it was found to be."""
+    """A data file with its format, compression, text encoding and CSV separator."""
 
     path: Path
     format: FileFormat
@@ -96,10 +99,10 @@ class RowFile:
 
     @classmethod
     def detect(cls, path: Path) -> "RowFile":
-        """Find out what the file is.
+        """Detect a file's format, compression, encoding and separator from its content.
 
         Raises:
-            InvalidInputError: it cannot be read, or holds no rows.
+            InvalidInputError: The file is unreadable, empty or in an unsupported format.
         """
         with _translate_errors(path):
             with path.open("rb") as file:
@@ -131,7 +134,7 @@ class RowFile:
 
     @property
     def unit(self) -> str:
-        """What a row's place counts."""
+        """What `Row.number` counts, for messages: `line`, `row` or `record`."""
         return {"JSON array": "record", "Parquet": "row", "Arrow": "row"}.get(self.format, "line")
 
     def __str__(self) -> str:
@@ -143,10 +146,10 @@ class RowFile:
         return ", ".join([*parts, *([] if self.compression is None else [self.compression])])
 
     def rows(self) -> Iterator[Row]:
-        """All rows, in the file's order; empty lines are skipped.
+        """Yield all rows in order, skipping empty lines.
 
         Raises:
-            InvalidInputError: the file is damaged, so that the rows behind cannot be found.
+            InvalidInputError: The file is too corrupt to find the remaining rows.
         """
         with _translate_errors(self.path):
             if self.format in _TABLE_MAGIC.values():
@@ -163,7 +166,7 @@ class RowFile:
 
 @contextmanager
 def _translate_errors(path: Path) -> Iterator[None]:
-    """Errors of the disk and of damaged files become one sentence."""
+    """Convert I/O and decompression errors to `InvalidInputError`."""
     try:
         yield
     except (
@@ -198,7 +201,7 @@ def _open_decompressed(path: Path, compression: Compression | None) -> IO[bytes]
 
 
 def _open_zip_member(path: Path) -> IO[bytes]:
-    """The file in a zip archive, beside which macOS puts notes of its own."""
+    """Open the only file in a zip archive, ignoring macOS metadata."""
     archive = zipfile.ZipFile(path)
     files = [each for each in archive.infolist() if not each.filename.startswith("__MACOSX/")]
     if _IN_WORKBOOKS & {file.filename for file in files}:
@@ -213,7 +216,7 @@ def _workbook_error(path: Path) -> InvalidInputError:
 
 
 def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO[str]:
-    # Bytes that are no characters come as surrogates, so that they cost their row and not the file.
+    # Undecodable bytes become surrogates, so that they invalidate only their row.
     errors = "strict" if encoding.startswith(("utf-16", "utf-32")) else "surrogateescape"
     return io.TextIOWrapper(
         _open_decompressed(path, compression), encoding=encoding, errors=errors, newline=""
@@ -221,7 +224,7 @@ def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO
 
 
 def _detect_encoding(path: Path, compression: Compression | None, start: bytes) -> str:
-    """UTF-8, unless more of what is not ASCII is no UTF-8 than is: Excel writes as its country's Windows."""
+    """Detect the text encoding: UTF-8, unless most non-ASCII bytes are invalid, as in Excel exports."""
     wide = json.detect_encoding(start)
     if not wide.startswith("utf-8"):
         return wide
@@ -240,14 +243,14 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
         return "utf-8-sig"
     other = sum(map(len, _NON_LATIN_RUN.findall(sample)))
     is_latin = other < sum(byte > 0x7F for byte in sample) / 2
-    # Without those of DOS and mainframes: a few words in one of these look like many things.
+    # Exclude DOS and mainframe code pages, which match almost any short sample.
     found = chardet.detect(
         bytes(sample),
         encoding_era=_ERAS,
         prefer_superset=True,
         include_encodings=(*_LATIN, *_LATIN_OF_MACS) if is_latin else None,
     )
-    # None: it is no text, which its NUL bytes will show.
+    # No encoding means binary data, which the caller detects by its control characters.
     return found["encoding"] if found["encoding"] and found["confidence"] >= _MIN_CONFIDENCE else "cp1252"
 
 
@@ -301,8 +304,8 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
 
 
 def _detect_separator(head: str) -> str:
-    """What stands between the names of the columns; names seldom have such signs in them."""
-    # Excel can say it in a line of its own.
+    """Return the separator that splits the header into the most columns."""
+    # Excel may declare it in a first line such as "sep=;".
     if found := re.match(r"sep=(.)\r?\n", head):
         return found[1]
     return max(_SEPARATORS, key=lambda separator: len(next(_csv(io.StringIO(head, newline=""), separator))))
@@ -310,7 +313,7 @@ def _detect_separator(head: str) -> str:
 
 def _csv(text: IO[str], separator: str, strict: bool = False) -> "Iterator[list[str]]":
     csv.field_size_limit(_MAX_CHARACTERS)
-    # A NUL is no part of a text: databases fill fields up with it.
+    # Some databases pad fields with NUL.
     lines = (line.replace("\0", "") for line in text)
     return csv.reader(lines, delimiter=separator, strict=strict, skipinitialspace=True)
 
@@ -362,7 +365,7 @@ def _table_rows(path: Path, file_format: FileFormat) -> Iterator[Row]:
     except pyarrow.ArrowException as error:
         raise InvalidInputError(f"{path} is damaged, or not whole") from error
     except (OverflowError, ValueError) as error:
-        # Databases write "never" as a time that Python cannot hold.
+        # Databases store "never" as a timestamp outside the range of Python's datetime.
         raise InvalidInputError(
             f"{path} has a time before the year 1 or after 9999, or in nanoseconds; leave its column out"
         ) from error
@@ -378,7 +381,7 @@ def _batches(path: Path, file_format: FileFormat) -> "Iterator[pyarrow.RecordBat
     else:
         with pyarrow.memory_map(str(path)) as file:
             for batch in _arrow_batches(file):
-                # A wrong length in a damaged file would end the process.
+                # An invalid length in a corrupt file would crash the process.
                 batch.validate(full=True)
                 yield batch
 
@@ -396,7 +399,7 @@ def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]
 
 
 def _decode_bytes(value: Any) -> Any:
-    """Text is bytes where its column does not say that it is text."""
+    """Recursively decode bytes, which is how Arrow returns text in a binary column."""
     match value:
         case bytes():
             return value.decode(errors="surrogateescape")

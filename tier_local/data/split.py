@@ -1,8 +1,9 @@
-"""Which records are held out: about a tenth, the same ones each time.
+"""Deterministic train/held-out split that holds out about 10% of the records.
 
-A record's own hash says it, so neither the file's order nor its other records matter. Two things go before:
-near copies stay together, in training if one of them belongs there; and a stratum with two unlike records or
-more has some on both sides. So a record that is added can bring a held-out one into training.
+A record's hash decides its side, independently of file order and other records. Two rules take precedence:
+near-duplicates stay together, in the training set if any of them belongs there; and a stratum with at least
+two distinct records has some on both sides. Adding a record can therefore move a held-out record into the
+training set.
 
 Shapes: N records.
 """
@@ -21,17 +22,23 @@ _HELD_OUT_FRACTION = 0.1
 
 @dataclass(frozen=True, eq=False)
 class Split:
-    """Whether each record is held out (N), and how many are not only because near copies of them are not."""
+    """The assignment of records to the training and held-out sets.
+
+    Attributes:
+        is_held_out: Whether each record is held out, bool `(N,)`.
+        kept_in_training: Records that are not held out only because a near-duplicate is in the training set.
+        possible_leaks: Held-out records that are near-duplicates of training records if the dataset's common
+            prefix counts as content and not as an instruction.
+    """
 
     is_held_out: NDArray[np.bool_]
     kept_in_training: int
     possible_leaks: int
-    """Held-out records with near copies in training, unless what nearly all begin with is an instruction."""
 
 
 def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
-    """Part records by what they say and their strata (N)."""
-    # Capitals and spaces are no difference.
+    """Split records into a training and a held-out set, given their texts and stratum indices."""
+    # Ignore case and whitespace.
     texts = [" ".join(text.casefold().split()) for text in texts]
     hash_N = np.array([_hash_to_unit_interval(text) for text in texts])
     groups, group_N = np.unique(group_near_duplicates(texts), return_inverse=True)

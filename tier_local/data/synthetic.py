@@ -1,4 +1,4 @@
-"""A record that nobody wrote, in the shape of one that somebody did: to look at, where records may not be."""
+"""Synthetic records, for previewing a dataset's format without showing patient data."""
 
 import json
 from string import ascii_uppercase
@@ -16,7 +16,13 @@ _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
 def synthetic_conversation(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
-    """A made-up record for the task, with as many turns as the record in ``line`` has."""
+    """Build a record with placeholder text for a task.
+
+    Args:
+        line: A real record. In a chat task, its sequence of roles is copied; its text is never used.
+        data: The `data` section of the task spec.
+        has_options: Whether to build a multiple-choice question.
+    """
     question = format_question(_TEXTS["user"], _OPTIONS) if has_options else _TEXTS["user"]
     if isinstance(data, ChoicesData):
         return Conversation((_turn("user", question), _turn("assistant", data.labels[0])))

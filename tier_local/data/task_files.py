@@ -1,6 +1,7 @@
-"""Task specs as people write them: whole ones in JSON, and drafts in TOML or JSON.
+"""Reading of task spec files: complete specs in JSON, and drafts in TOML or JSON.
 
-A draft lacks what ``init-adapter`` finds out: the base model's digest, the manifest, the first adapter's digest.
+A draft lacks the fields that `collegium task init-adapter` computes: the base model's digest, the manifest
+and the initial adapter's digest.
 """
 
 import json
@@ -18,10 +19,10 @@ from tier_local.training import model_cache as models
 
 
 def read_draft(path: Path) -> TaskSpec:
-    """The draft with stand-ins for what genesis finds out, so that the one schema checks all the rest.
+    """Parse a draft as a `TaskSpec`, with placeholders for the fields that are computed later.
 
     Raises:
-        InvalidInputError: it is no draft; the message names the field.
+        InvalidInputError: The draft is invalid. The message names the field.
     """
     draft = _parse_file(path)
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
@@ -33,7 +34,7 @@ def read_draft(path: Path) -> TaskSpec:
     ):
         if key in where:
             raise InvalidInputError(f"draft {path}: {key}: init-adapter finds this out; leave it away")
-    # Two, because a rule may need both factors of each update.
+    # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
     names = ("stand-in.lora_A.weight", "stand-in.lora_B.weight")
     stand_in = Manifest(tensors=tuple(TensorSpec(name=name, dtype="F32", shape=(1, 1)) for name in names))
     complete = draft | {
@@ -50,10 +51,10 @@ def read_draft(path: Path) -> TaskSpec:
 
 
 def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
-    """A task, whole or a draft, and the folder of its base model.
+    """Read a complete spec or a draft, and return it with the cache folder of its base model.
 
     Raises:
-        InvalidInputError: it is none, or the cache does not have the base model.
+        InvalidInputError: The file is invalid, or the base model is not in the cache.
     """
     document = _parse_file(path)
     if not isinstance(document, dict) or "manifest" not in document:

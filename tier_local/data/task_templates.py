@@ -1,4 +1,4 @@
-"""A draft without data: what ``collegium models offer`` makes of a base model alone."""
+"""Drafts for task templates, which are built from a base model without any data."""
 
 import json
 import tomllib
@@ -18,10 +18,16 @@ _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant",
 
 
 def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: int | None) -> bytes:
-    """A draft in JSON, with the values that ``collegium task draft`` gives a model of this size.
+    """Return a JSON draft of a chat task, with the defaults for the model's size.
+
+    Args:
+        model: A source string, or the path of a model folder.
+        model_cache: The model cache folder.
+        rank: The LoRA rank. Alpha is set to twice this.
+        max_tokens: Maximum sequence length. None means 1,024, or the model's context length if shorter.
 
     Raises:
-        InvalidInputError: the model cannot be had, or cannot be read.
+        InvalidInputError: The model cannot be fetched or read.
     """
     source = models.resolve_source(model, model_cache)
     take = models.add if source.kind == "hub" else models.resolve_digest

@@ -1,4 +1,4 @@
-"""Was it worth it: models side by side on public records, and in a talk. Knows no federation.
+"""Local evaluation of trained adapters against the base model, independent of NVFlare.
 
-``comparison`` asks the base model and adapters on it, ``evaluation`` says what they reached.
+`comparison` runs the models, `evaluation` builds the report, and `chat` is for interactive use.
 """

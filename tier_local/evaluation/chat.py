@@ -1,4 +1,4 @@
-"""A talk with a model, whose words are shown as they come."""
+"""Interactive chat with a model, with streamed output."""
 
 from collections.abc import Callable
 
@@ -13,17 +13,23 @@ from tier_local.training.records import Message
 
 
 class ChatSession:
-    """What was said to one model. Of a task of choices every question stands alone."""
+    """A conversation with one model. In a classification task, no history is kept.
+
+    Args:
+        models: The loaded base model and adapters.
+        name: The adapter to talk to, or `BASE`.
+        data: The `data` section of the task spec.
+    """
 
     def __init__(self, models: ModelComparison, name: str, data: ChatData | ChoicesData) -> None:
         self._models, self._name, self._data = models, name, data
         self._messages: list[Message] = []
 
     def send(self, text: str, write: Callable[[str], None]) -> None:
-        """Ask, and ``write`` the answer piece by piece.
+        """Send a user message, and stream the model's completion to `write` in chunks.
 
         Raises:
-            InvalidInputError: all that was said is longer than the task's records may be.
+            InvalidInputError: The conversation exceeds the task's `max_tokens`.
         """
         messages = [*self._messages, Message(role="user", content=text)]
         input_ids = torch.from_numpy(self._models.encoder.encode_prompt(messages)).long().unsqueeze(0)
@@ -52,5 +58,5 @@ class _CallbackStreamer(TextStreamer):  # type: ignore[misc]
         self._write = write
 
     def on_finalized_text(self, text: str, stream_end: bool = False) -> None:
-        """Called by transformers with each piece of text that will not change any more."""
+        """Pass a decoded chunk of text to the callback."""
         self._write(text)

@@ -1,6 +1,6 @@
-"""Several models on the same records: the base model, and adapters on it.
+"""Side-by-side evaluation of a base model and its adapters on the same examples.
 
-Shapes: B records.
+Shapes: B examples, T sequence length.
 """
 
 from __future__ import annotations
@@ -28,19 +28,22 @@ from tier_local.training.generation import generate_completions, get_stop_token_
 from tier_local.training.learner import Learner, PerExampleMetrics
 
 BASE = "base"
-"""The base model's name beside those of the adapters."""
+"""The name under which the plain base model appears among the adapters."""
 
 ProgressCallback = Callable[[str, int, int], None]
-"""Told (what, done, total) as the work goes on."""
+"""Called with `(stage, done, total)` during evaluation."""
 
 
 class Metric(StrEnum):
-    """What is measured.
+    """An evaluation metric.
 
-    ``accuracy`` is by log-probability: the right answer is the likeliest of those allowed. ``loss_nats`` is
-    the votes' own figure: nats per answer token for conversations, over the labels for choices; strata weigh
-    the same. ``exact_match`` and ``chrf`` (chrF, Popović 2015, 0 to 100) are of answers that the model wrote.
-    ``leaderboard_accuracy`` is the FlowerTune board's way.
+    Attributes:
+        ACCURACY: Fraction of examples whose correct label has the highest log-probability.
+        LEADERBOARD_ACCURACY: Accuracy of generated answers, scored as on the FlowerTune LLM Leaderboard.
+        LOSS_NATS: The loss that votes are based on, with all strata weighted equally: per completion token in
+            a chat task, over the labels in a classification task.
+        EXACT_MATCH: Fraction of generated completions that equal the reference.
+        CHRF: Character n-gram F-score of generated completions, from 0 to 100 (Popović 2015).
     """
 
     ACCURACY = "accuracy"
@@ -54,16 +57,19 @@ _PROPORTIONS = {Metric.ACCURACY, Metric.LEADERBOARD_ACCURACY, Metric.EXACT_MATCH
 
 
 class MetricResult(Interval):
-    """What one model reached, and what it has more than the base model on the very same records."""
+    """One model's value of a metric, and its paired difference from the base model."""
 
     delta_vs_base: Interval | None = None
 
 
 @dataclass(frozen=True, eq=False)
 class MetricValues:
-    """One metric's values (B) for each model, on the same records; those of a share are 0 and 1.
+    """Per-example values of one metric for every model.
 
-    With ``strata`` (B) every stratum weighs the same.
+    Attributes:
+        metric: The metric.
+        values: By model name, float64 `(B,)`. For a proportion, each value is 0 or 1.
+        strata: Stratum indices, int64 `(B,)`. If given, all strata are weighted equally.
     """
 
     metric: Metric
@@ -72,7 +78,7 @@ class MetricValues:
 
 
 def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
-    """Each model's means with their 95 % intervals."""
+    """Return the mean and 95% confidence interval of each metric, by model name."""
     results: dict[str, dict[Metric, MetricResult]] = {}
     for column in columns:
         for name, values_B in column.values.items():
@@ -88,7 +94,16 @@ def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric,
 
 
 class ModelComparison:
-    """The base model and adapters on it, loaded once and asked one after the other."""
+    """A base model, loaded once, and the adapters to compare on it.
+
+    Args:
+        spec: The task that the adapters were trained for.
+        data: How to format prompts; replaces `spec.data`.
+        folder: Local folder of the base model.
+        adapters: The adapters by name. The base model is added as `BASE`.
+        threads: Number of CPU threads for PyTorch.
+        on_progress: Called as evaluation and generation proceed.
+    """
 
     def __init__(
         self,
@@ -99,7 +114,6 @@ class ModelComparison:
         threads: int,
         on_progress: ProgressCallback = lambda *_: None,
     ) -> None:
-        """``data`` says how they are asked; ``folder`` has the base model."""
         self.tokenizer = load_tokenizer(folder)
         self.encoder = Encoder(self.tokenizer, data)
         self._learner = Learner(folder, spec.model_copy(update={"data": data}), self.encoder, threads)
@@ -108,10 +122,10 @@ class ModelComparison:
         self.stop_token_ids = get_stop_token_ids(
             self.tokenizer, self.encoder, self.activate(BASE).generation_config
         )
-        """The tokens after which an answer is over."""
+        """Ids of the tokens that end a completion."""
 
     def evaluate(self, examples: Sequence[Example]) -> dict[str, PerExampleMetrics]:
-        """Each model's losses and right answers."""
+        """Return each model's loss and correctness for every example."""
 
         def progress(done: int, total: int) -> None:
             self._on_progress("reading", done, total)
@@ -121,7 +135,7 @@ class ModelComparison:
     def generate(
         self, prompts: Sequence[NDArray[np.int32]], max_new_tokens: int
     ) -> dict[str, list[list[int]]]:
-        """Each model's own answers, as tokens."""
+        """Return each model's greedy completions, as token ids, for prompts of int32 ids `(T,)`."""
         done, total = 0, len(prompts) * len(self._adapters)
 
         def progress(delta: int) -> None:
@@ -137,10 +151,10 @@ class ModelComparison:
         }
 
     def activate(self, name: str) -> Any:
-        """The model with that adapter in it, until another one is asked for."""
+        """Load the adapter `name` and return the model, which is valid until the next adapter loads."""
         return self._learner.with_adapter(self._adapters[name])
 
     def decode(self, tokens: Sequence[int]) -> str:
-        """What tokens say, without control tokens."""
+        """Decode token ids to text, without special tokens or surrounding whitespace."""
         text: str = self.tokenizer.decode(tokens, skip_special_tokens=True)
         return text.strip()

@@ -1,6 +1,6 @@
-"""Was it worth it: the base model and adapters on public records, side by side, with 95 % intervals.
+"""Evaluation of a base model and its adapters on a test set, with 95% confidence intervals.
 
-Shapes: B records.
+Shapes: B examples.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from tier_local.training.records import Message, Record
 
 _MAX_CONTEXT_TOKENS = 1 << 16
 _COMPLETION_TOKENS = 16
-"""For the answer to a question of a medical set."""
+"""Tokens reserved for the completion of a benchmark question."""
 
 _Item = TypeVar("_Item")
 
@@ -51,7 +51,7 @@ class _Part(BaseModel):
 
 
 class Sample(_Part):
-    """One question, its answer in the file, and what each model wrote."""
+    """A prompt, its reference completion, and each model's generated completion."""
 
     prompt: str
     reference: str
@@ -59,7 +59,7 @@ class Sample(_Part):
 
 
 class StratumCount(_Part):
-    """How many records a stratum has, and how many of them a model answers correctly."""
+    """The number of records in a stratum, and how many of them a model classifies correctly."""
 
     name: str
     records: int
@@ -67,26 +67,32 @@ class StratumCount(_Part):
 
 
 class EvaluationReport(_Part):
-    """Models on public records."""
+    """The result of `collegium local evaluate`."""
 
     task_digest: Digest
     records: int
     too_long: int
-    """Records left out because they are longer than the task, or the model, allows."""
+    """Records skipped because they exceed the length limit of the task or the model."""
     generated: int
-    """Records to which each model wrote an answer of its own."""
+    """Records for which each model generated a completion."""
     majority_baseline: float | None
-    """The accuracy of always giving the answer that is right most often."""
+    """Accuracy of always predicting the most frequent label. None in a chat task."""
     models: dict[str, dict[Metric, MetricResult]]
     strata: dict[str, tuple[StratumCount, ...]]
-    """By model, where it chooses among the task's labels; only strata that have records."""
+    """Per-label counts by model, in a classification task. Labels without records are omitted."""
     samples: tuple[Sample, ...]
     seconds: float
 
 
 @dataclass(frozen=True)
 class EvaluationLimits:
-    """How many records are measured (None: all), how many get a written answer, and how many are shown."""
+    """Limits on the size of an evaluation.
+
+    Attributes:
+        max_records: Records to evaluate; None for all.
+        num_generated: Records of a chat task to generate completions for, to compute text metrics.
+        num_samples: Records to include in the report with their completions.
+    """
 
     max_records: int | None = None
     num_generated: int = 0
@@ -102,10 +108,19 @@ def evaluate(
     threads: int,
     on_progress: ProgressCallback = lambda *_: None,
 ) -> EvaluationReport:
-    """Measure the base model and the adapters on the task's own kind of records, or on a medical set.
+    """Evaluate the base model and the adapters on a test set or a medical benchmark.
+
+    Args:
+        spec: The task that the adapters were trained for.
+        model_folder: Local folder of the base model.
+        adapters: The adapters by name.
+        records: Test records in the task's format, or a benchmark.
+        limits: How many records to evaluate, generate for and show.
+        threads: Number of CPU threads for PyTorch.
+        on_progress: Called with `(stage, done, total)`.
 
     Raises:
-        InvalidInputError: no record can be used.
+        InvalidInputError: No record is usable.
     """
     started = time.monotonic()
     if isinstance(records, Benchmark):
@@ -181,7 +196,7 @@ def _count_by_stratum(
 
 
 def _generate_labels(models: ModelComparison, data: ChoicesData, records: Sequence[Record]) -> list[Sample]:
-    """What the models write where a label is wanted: they are not held to the labels."""
+    """Generate completions for a classification task, without constraining them to the labels."""
     max_tokens = max(map(len, models.encoder.label_token_ids))
     conversations = [record.messages for record in records]
     return _generate_samples(
@@ -190,10 +205,10 @@ def _generate_labels(models: ModelComparison, data: ChoicesData, records: Sequen
 
 
 def _generate_last_turns(models: ModelComparison, data: ChatData, records: Sequence[Record]) -> list[Sample]:
-    """What the models write in the place of each record's last answer."""
+    """Generate completions for the last assistant turn of each record."""
     reference = [record.messages[-1].content.strip() for record in records]
     lengths = [len(models.tokenizer(text, add_special_tokens=False).input_ids) for text in reference]
-    # One more for the token that ends it.
+    # Plus one for the stop token.
     max_tokens = min(max(lengths, default=0) + 1, data.max_tokens)
     return _generate_samples(
         models, data, [record.messages[:-1] for record in records], reference, max_tokens
@@ -221,7 +236,7 @@ def _generate_samples(
 
 
 def _text_metrics(samples: Sequence[Sample]) -> list[MetricValues]:
-    """How near the written answers are to those in the file."""
+    """Compute exact match and chrF of the generated completions against the references."""
     if not samples:
         return []
     from sacrebleu.metrics.chrf import CHRF
@@ -245,7 +260,7 @@ def _text_metrics(samples: Sequence[Sample]) -> list[MetricValues]:
 
 
 def _benchmark_data_spec(found: Benchmark, spec: TaskSpec, folder: Path) -> ChoicesData:
-    """How a medical set is asked by the task's own template."""
+    """Describe a benchmark as a classification task that uses the task's template."""
     context = get_context_length(folder) or _MAX_CONTEXT_TOKENS
     return ChoicesData(
         kind="choices",
@@ -258,7 +273,7 @@ def _benchmark_data_spec(found: Benchmark, spec: TaskSpec, folder: Path) -> Choi
 def _evaluate_benchmark(
     models: ModelComparison, data: ChoicesData, questions: Sequence[Question]
 ) -> _Results:
-    """A medical set in both ways: the likeliest answer, and the board's."""
+    """Score a benchmark both by log-probability and by the leaderboard's generation protocol."""
     conversations = [(Message(role="user", content=each.prompt.rstrip()),) for each in questions]
     leaderboard_ids = [
         np.array(models.tokenizer(format_leaderboard_prompt(each)).input_ids, dtype=np.int32)
@@ -321,7 +336,7 @@ def _correctness(metrics: Mapping[str, PerExampleMetrics]) -> dict[str, NDArray[
 
 
 def _sample_evenly(items: Sequence[_Item], limit: int | None) -> Sequence[_Item]:
-    """At most so many, from all over the file: many files are sorted."""
+    """Return at most `limit` evenly spaced items, because many files are sorted."""
     if limit is None or limit >= len(items):
         return items
     return [items[number * len(items) // limit] for number in range(limit)]

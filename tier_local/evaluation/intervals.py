@@ -1,6 +1,6 @@
-"""Means over records with their 95 % intervals.
+"""95% confidence intervals for proportions, paired differences and means.
 
-Shapes: B records.
+Shapes: B examples.
 """
 
 import numpy as np
@@ -11,14 +11,14 @@ from contracts.api.confidence_intervals import wilson
 
 _NORMAL_QUANTILE_95 = 1.959963984540054
 _MIN_RECORDS = 10
-"""With fewer, the bootstrap's interval misses far more often than once in twenty."""
+"""With fewer values, the coverage of a bootstrap interval is far below 95%."""
 _RESAMPLES = 2000
 _MAX_DRAWN = 1_000_000
 _SEED = 20260101
 
 
 class Interval(BaseModel):
-    """A figure, and the two ends of its 95 % interval; None where the records cannot tell them."""
+    """An estimate with its 95% confidence interval. The bounds are None if the data is too sparse."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -28,15 +28,19 @@ class Interval(BaseModel):
 
 
 def wilson_interval(correct_B: NDArray[np.bool_]) -> Interval:
-    """How many are right, with Wilson's interval."""
+    """Return the proportion of true values, with its Wilson score interval."""
     low, high = wilson(int(correct_B.sum()), len(correct_B))
     return Interval(value=float(correct_B.mean()), low=low, high=high)
 
 
 def paired_difference_interval(delta_B: NDArray[np.float64]) -> Interval:
-    """One share less another of the same records, each 1, 0 or -1, with Bonett and Price's interval (2012).
+    """Return the difference of two paired proportions, with the Bonett-Price (2012) interval.
 
-    It counts one record more on either side, so that it has a width also where all records agree.
+    The method adds one discordant pair in each direction, so the interval has a width even if all pairs
+    agree.
+
+    Args:
+        delta_B: The difference for each example: 1, 0 or -1.
     """
     records = len(delta_B) + 2
     middle, discordant = float(delta_B.sum()) / records, (np.count_nonzero(delta_B) + 2) / records
@@ -46,16 +50,20 @@ def paired_difference_interval(delta_B: NDArray[np.float64]) -> Interval:
 
 
 def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
-    """The mean, or the mean of the strata's means, with the bootstrap's interval (Efron 1979).
+    """Return the mean with a percentile bootstrap interval (Efron 1979), using a fixed seed.
 
-    Records are drawn again within their stratum. The draws are always the same, so that a figure is too.
-    Drawing shows only the spread that is there: few records, or all with one value, give no interval.
+    The bounds are None if there are too few values or they do not vary.
+
+    Args:
+        values_B: The value of each example.
+        strata_B: Stratum indices. If given, the estimate is the mean of the strata's means, and resampling is
+            done within each stratum.
     """
     parts = [values_B] if strata_B is None else [values_B[strata_B == each] for each in np.unique(strata_B)]
     value = float(np.mean([part.mean() for part in parts]))
     if sum(len(part) for part in parts if part.min() < part.max()) < _MIN_RECORDS:
         return Interval(value=value, low=None, high=None)
-    # RandomState and not Generator: numpy promises that its stream never changes.
+    # NumPy guarantees a stable stream for RandomState, but not for Generator.
     random = np.random.RandomState(_SEED)
     low, high = np.quantile(
         np.mean([_resample_means(part, random) for part in parts], axis=0), [0.025, 0.975]
@@ -64,7 +72,7 @@ def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | 
 
 
 def _resample_means(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
-    """The means of all resamples, some of them at a time."""
+    """Return the means of all bootstrap resamples, computed in chunks to limit memory."""
     chunk_size = max(1, _MAX_DRAWN // len(values))
     means = [
         values[random.randint(len(values), size=(min(chunk_size, _RESAMPLES - done), len(values)))].mean(

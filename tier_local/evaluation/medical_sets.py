@@ -1,10 +1,10 @@
-"""The four medical sets of the FlowerTune board, and how the board asks them and reads the answers.
+"""The four medical benchmarks of the FlowerTune LLM Leaderboard: loading, prompts and scoring.
 
-Read are the forms in which the sets are published, and our own: ``question``, ``options`` (texts), ``answer``
-(a letter); for PubMedQA ``contexts``, ``question``, ``answer``. The file may be any that ``row_files`` reads.
+Each is read in its published format, or with the columns `question`, `options` (texts) and `answer` (a
+letter); for PubMedQA, `contexts`, `question` and `answer`. Any file format of `row_files` works.
 
-The board's rules are those of flowertune-llm/evaluation/medical in Flower's repository; the instructions are
-Meditron's (arXiv:2311.16079).
+Scoring follows flowertune-llm/evaluation/medical in Flower's repository. The instructions are Meditron's
+(arXiv:2311.16079).
 """
 
 import json
@@ -19,7 +19,7 @@ from typing import Any
 from tier_local.errors import InvalidInputError
 
 LEADERBOARD_BATCH_SIZE = 16
-"""In each batch of so many, an answer has as many tokens as the right answer of the first."""
+"""The leaderboard limits all completions of a batch to the length of the batch's first reference."""
 
 _LETTERS = "ABCDE"
 _PUBMEDQA_LABELS = ("yes", "no", "maybe")
@@ -33,7 +33,7 @@ _EXAM = (
 
 
 class MedicalSet(StrEnum):
-    """The name of a set."""
+    """A supported medical benchmark."""
 
     PUBMEDQA = "pubmedqa"
     MEDMCQA = "medmcqa"
@@ -60,7 +60,7 @@ _INSTRUCTIONS = {
 
 @dataclass(frozen=True)
 class Question:
-    """What the model is asked, the set's instruction included, and the right one of the set's answers."""
+    """A benchmark item: the prompt, including the instruction, and the correct label."""
 
     prompt: str
     label: str
@@ -68,17 +68,17 @@ class Question:
 
 @dataclass(frozen=True)
 class Benchmark:
-    """A set's questions, and the answers that it allows: letters, or yes, no and maybe."""
+    """A benchmark's questions and its possible labels: letters, or yes, no and maybe."""
 
     questions: tuple[Question, ...]
     labels: tuple[str, ...]
 
 
 def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
-    """The set in the file at ``path``.
+    """Load the benchmark `which` from a file.
 
     Raises:
-        InvalidInputError: the file is missing or empty, or a row has none of the set's forms.
+        InvalidInputError: The file is missing or empty, or a row is not in one of the benchmark's formats.
     """
     questions: list[Question] = []
     max_options = 0
@@ -100,26 +100,29 @@ def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
 
 
 def format_leaderboard_prompt(question: Question) -> str:
-    """The text with which the board asks any model, whatever its template."""
+    """Wrap a question in the fixed ChatML-style prompt that the leaderboard uses for every model."""
     return f"<|im_start|>question\n{question.prompt}<|im_end|>\n<|im_start|>answer\n"
 
 
 def parse_leaderboard_completion(completion: str, labels: Sequence[str]) -> str | None:
-    """The answer that the board sees in what a model said: a letter, or for PubMedQA the whole word."""
+    """Return the label that the leaderboard reads from a completion, or None if none matches.
+
+    It compares the first letter, or for PubMedQA the whole text, ignoring case and punctuation.
+    """
     words = re.sub(r"[^a-z0-9]+", " ", completion.lower()).strip()
     seen = words if labels == _PUBMEDQA_LABELS else words[:1]
     return next((answer for answer in labels if answer.lower() == seen), None)
 
 
 def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Each row with its place."""
-    # Late: every `collegium local` command loads this file for the sets' names.
+    """Yield each row with its location, for error messages."""
+    # Imported late, because every `collegium local` command loads this module for `MedicalSet`.
     from tier_local.data.row_files import RowFile
     from tier_local.training.records import InvalidRecordError
 
     file = RowFile.detect(path)
     if file.format == "JSON lines" and file.compression is None and path.suffix == ".json":
-        # PubMedQA's own file is one object, which has the questions by their number in PubMed.
+        # PubMedQA's original file is a single object, keyed by PubMed id.
         with suppress(ValueError):
             yield from ((f"question {name}", row) for name, row in json.loads(path.read_bytes()).items())
             return
@@ -130,7 +133,7 @@ def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
 
 
 def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, int, str]:
-    """Of a row of PubMedQA: the contexts with the question, how many answers there are, the right one."""
+    """Return a PubMedQA row's contexts and question, the number of labels, and the correct label."""
     match row:
         case {"QUESTION": str(question), "CONTEXTS": [*contexts], "final_decision": answer}:
             pass
@@ -146,7 +149,7 @@ def _parse_pubmedqa(row: Mapping[str, Any]) -> tuple[str, int, str]:
 
 
 def _parse_multiple_choice(row: Mapping[str, Any]) -> tuple[str, int, str]:
-    """Of a row of the other sets: question and options, how many these are, the right one's letter."""
+    """Return a row's question with its options, the number of options, and the correct letter."""
     match row:
         case {"opa": a, "opb": b, "opc": c, "opd": d, "cop": int(right)}:  # MedMCQA, counted from 0
             options = [a, b, c, d]

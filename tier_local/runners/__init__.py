@@ -1,0 +1,1 @@
+"""Runners for inner jobs (`simulator`, `poc`, `production`), NVFlare processes and health checks."""

@@ -1,4 +1,4 @@
-"""What the commands do, free of argument parsing: files in, files out, errors as exceptions."""
+"""The local tier's commands without argument parsing: they read and write files, and raise on error."""
 
 import time
 from collections.abc import Mapping
@@ -41,7 +41,20 @@ from tier_local.training import model_cache as models
 
 @dataclass(frozen=True)
 class JobOptions:
-    """Where an inner job finds its things and when it must be done."""
+    """The inputs, output folder and deadline of an inner job.
+
+    Attributes:
+        spec_file: The task spec.
+        network_file: The network's configuration.
+        parent_file: The adapter from which the round starts.
+        out_folder: Receives the adapter, report, progress file and log.
+        round_number: The round, from 1.
+        asked_unix_s: When the job was requested; the reply timeout counts from here.
+        deadline_unix_s: When the job is aborted.
+        exit_with_parent: Id of a process whose exit stops the job, or None.
+        purpose: Idempotency key: in production, a repeated request resumes the same job.
+        policy_digest: Digest of the network policy under which the task was approved, if known.
+    """
 
     spec_file: Path
     network_file: Path
@@ -53,12 +66,11 @@ class JobOptions:
     exit_with_parent: int | None
     purpose: str
     policy_digest: str | None = None
-    """The network's policy as it approved the task; None where nobody says."""
 
 
 @dataclass(frozen=True)
 class JobResult:
-    """The network's figures and, from a train job, the network's adapter (canonical file)."""
+    """A job's outcome and, for a training job, the aggregated adapter as a canonical file."""
 
     outcome: Outcome
     adapter: Buffer | None
@@ -66,15 +78,20 @@ class JobResult:
 
 
 def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
-    """Complete a draft: base model's digest, manifest, first adapter; writes both into ``out_folder``.
+    """Create a task's initial adapter, and complete its draft with the manifest and digests.
+
+    Args:
+        draft_file: The draft, in TOML or JSON.
+        model_cache: The model cache folder.
+        out_folder: Receives `task.json` and `adapter.safetensors`.
 
     Raises:
-        InvalidInputError: the draft is not a task spec without these three, or does not fit the base model.
+        InvalidInputError: The draft is invalid or does not fit the base model.
     """
     draft = read_draft(draft_file)
     make_output_folder(out_folder)
     digest = models.resolve_digest(draft.base_model.source, model_cache)
-    # Late: torch is needed to ask PEFT for the adapter's tensors, and bad drafts are refused before.
+    # Imported late, so that an invalid draft is rejected without loading torch.
     import torch
 
     from tier_local.data.model_size import require_fits_context
@@ -98,7 +115,7 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
         }
     )
     try:
-        # Read as everybody will: only now it is known how many tensors there are, and how large.
+        # Validate again as every reader will, now that the number and sizes of the tensors are known.
         spec = TaskSpec.parse(completed.canonical_bytes())
     except ProtocolError as error:
         raise InvalidInputError(f"draft {draft_file}: {error}") from error
@@ -108,10 +125,10 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
 
 
 def train(options: JobOptions) -> TrainReport:
-    """Train the network's next adapter from the parent; writes it and the report.
+    """Train the parent adapter at the network's sites; write the aggregated adapter and the report.
 
     Raises:
-        InnerRoundError.
+        InnerRoundError: An input is invalid, or the job fails (see `run_job`).
     """
     spec, network, parent = _read_job(options)
     result = _run(options, "train", spec, network, {PARENT: parent})
@@ -149,10 +166,10 @@ def train(options: JobOptions) -> TrainReport:
 
 
 def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> EvaluateReport:
-    """Measure the parent and the candidates on the hospitals' held-out records; writes the report.
+    """Evaluate the parent and the candidate adapters on the sites' held-out records; write the report.
 
     Raises:
-        InnerRoundError.
+        InnerRoundError: An input is invalid, or the job fails (see `run_job`).
     """
     spec, network, parent = _read_job(options)
     candidates = {name: read_adapter(spec, file, name) for name, file in candidate_files.items()}
@@ -175,10 +192,10 @@ def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> Evalua
 
 
 def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
-    """Write what the network approves in its hospitals' names.
+    """Write `network-policy.json`, which lists the hospital policies that the network approves.
 
     Raises:
-        InnerRoundError.
+        InnerRoundError: The network's configuration or a policy is invalid.
     """
     policy = build_network_policy(Network.read(network_file))
     make_output_folder(out_folder)
@@ -191,7 +208,7 @@ def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
     network = pin_approved_policies(Network.read(options.network_file), options.policy_digest)
     parent = read_adapter(spec, options.parent_file, PARENT)
     if network.model_cache is not None:
-        # Before the sites ask for it at the same time, and with the error on one line.
+        # Check once here, before all sites do so concurrently, to fail with a single clear error.
         models.find(spec.base_model, network.model_cache)
     make_output_folder(options.out_folder)
     return spec, network, parent
@@ -218,14 +235,13 @@ def _run(
 
 
 def run_job(request: JobRequest) -> JobResult:
-    """Run the job to its end: simulated here, by POC here, or in the deployed federation.
+    """Run a job to completion in the network's environment: simulator, POC or production.
 
     Raises:
-        InvalidInputError: a hospital found its input wrong; the message names site and reason. Or the hospitals are
-            to work here, and torch is missing.
-        DeadlineExceededError: the deadline came first.
-        JobFailedError: the federation ended without an outcome.
-        SiteRefusalError: a hospital's policy forbids it; the message names site and rule.
+        InvalidInputError: A site rejected its input, or the sites run locally and torch is not installed.
+        DeadlineExceededError: The deadline passed.
+        JobFailedError: The job ended without a result.
+        SiteRefusalError: A site's policy forbids the job.
     """
     # On the disk: this process itself may have said that it does without torch.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
@@ -241,7 +257,7 @@ def run_job(request: JobRequest) -> JobResult:
     outcome, adapter = run_by[request.network.environment](request)
     names = {site.name for site in request.network.sites}
     if news := tuple(each for each in outcome.heartbeats if each.name in names):
-        # For the node's status only: no job fails of it.
+        # Only the node's status uses this file, so a write error must not fail the job.
         with suppress(OSError):
             atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(news))
     if outcome.exit_code is ExitCode.BAD_INPUT:
@@ -254,10 +270,10 @@ def run_job(request: JobRequest) -> JobResult:
 
 
 def read_spec(path: Path) -> TaskSpec:
-    """The task spec in a file.
+    """Read a complete task spec from a JSON file.
 
     Raises:
-        InvalidInputError.
+        InvalidInputError: The file is unreadable or invalid.
     """
     try:
         return TaskSpec.parse(read_user_text(path, "the task spec", MAX_SPEC_BYTES).encode())
@@ -266,10 +282,18 @@ def read_spec(path: Path) -> TaskSpec:
 
 
 def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
-    """An artifact with an adapter in it; a parent's may hold an outer optimiser's momentum beside.
+    """Read and validate an adapter file. A parent's may also hold the outer optimizer's momentum.
+
+    Args:
+        spec: The task whose manifest the file must match.
+        path: The safetensors file.
+        name: Names the adapter in error messages.
+
+    Returns:
+        A memory-mapped copy of the file.
 
     Raises:
-        InvalidInputError.
+        InvalidInputError: The file is unreadable or does not match the manifest.
     """
     try:
         data = mmap_copy(path)
@@ -282,9 +306,14 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
 
 
 def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
-    """The adapter's tensors in an artifact; without an outer optimiser's momentum.
+    """Load an adapter's float32 tensors from a file, without any outer optimizer momentum.
+
+    Args:
+        spec: The task whose manifest the file must match.
+        path: The safetensors file.
+        name: Names the adapter in error messages.
 
     Raises:
-        InvalidInputError.
+        InvalidInputError: The file is unreadable or does not match the manifest.
     """
     return extract_adapter(spec, read_adapter(spec, path, name))

@@ -1,4 +1,4 @@
-"""The environment in which the processes of a federation run, simulated or deployed."""
+"""Environment variables for NVFlare's server and site processes."""
 
 import os
 from pathlib import Path
@@ -7,43 +7,48 @@ import tier_local
 from tier_local.job.exchange import SITE_FILES_VARIABLE
 
 _COMMON_ENVIRONMENT = {
-    # No library may look for a model hub or another accelerator of tokenising than the site's threads.
+    # Never contact the Hugging Face Hub, and use no threads beyond the site's limit.
     "HF_HUB_OFFLINE": "1",
     "TOKENIZERS_PARALLELISM": "false",
     "PYTHONUNBUFFERED": "1",
-    # As -P, also for the processes that NVFlare starts: no module comes from the current folder.
+    # Like `python -P`, inherited by NVFlare's subprocesses: no imports from the current folder.
     "PYTHONSAFEPATH": "1",
-    # When a job is over, NVFlare's server would wait so long (900 s) for what each site's process says of its
-    # end. What the sites answered is all that counts, and it is there.
+    # After a job, the server would wait 900 s for each site's exit status. Only the replies matter, and they
+    # have already arrived.
     "NVFLARE_CLIENT_OUTCOME_WAIT_TIMEOUT": "0",
-    # A site that says that its process of a job is dead will not answer; NVFlare would wait for a minute.
+    # A site that reports its job process as dead will not reply; NVFlare would wait for a minute.
     "NVFLARE_DEAD_CLIENT_GRACE_PERIOD": "3",
     "NVFLARE_DEAD_CLIENT_CHECK_LEAD_TIME": "3",
-    # NVFlare takes a buffer of this size (1 MiB) for every message, also for one of a few words, and keeps it
-    # for a while; a server has a hundred of them.
+    # NVFlare allocates a buffer of this size (default 1 MiB) for every message, however small, and a server
+    # retains about a hundred of them.
     "NVFLARE_STREAMING_CHUNK_SIZE": str(128 << 10),
 }
 SERVER_ENVIRONMENT = {
-    # A server's process moves pieces of adapters between many threads. The C library would keep a heap for
-    # each of them, and what is freed in it; so what a piece took goes back to the system at once.
+    # The server passes adapter chunks between many threads. By default glibc keeps an arena per thread and
+    # retains freed memory; these settings return it to the system at once.
     "MALLOC_ARENA_MAX": "1",
     "MALLOC_MMAP_THRESHOLD_": "131072",
     "MALLOC_TRIM_THRESHOLD_": "131072",
 }
-"""For the processes of a deployed server. glibc's (mallopt(3)); other C libraries do not look at it."""
+"""glibc malloc settings (mallopt(3)) for a server's processes. Other C libraries ignore them."""
 SITE_ENVIRONMENT = {
-    # A step frees all its tensors, and the next one needs as many. To get their pages from the kernel again,
-    # 4 kB at a time, takes a tenth of the step. So they are kept, in one heap of large pages.
+    # Each step frees and reallocates all its tensors, and the page faults cost a tenth of the step. Keep
+    # freed memory instead, in one arena with huge pages.
     "GLIBC_TUNABLES": "glibc.malloc.arena_max=1:glibc.malloc.hugetlb=1"
     f":glibc.malloc.mmap_threshold={32 << 20}:glibc.malloc.trim_threshold={256 << 20}",
 }
-"""For the processes that compute ("Memory Allocation Tunables" in glibc's manual)."""
+"""glibc malloc settings for training processes ("Memory Allocation Tunables" in the glibc manual)."""
 
 _NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE")
 
 
 def federation_environment(threads: int, site_files: Path) -> dict[str, str]:
-    """This process's environment, for NVFlare's processes; ``site_files`` holds the sites' own files."""
+    """Return this process's environment with the settings that all NVFlare processes need.
+
+    Args:
+        threads: Value for `OMP_NUM_THREADS`.
+        site_files: The folder with the sites' configuration files.
+    """
     environment = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
     own_packages = str(Path(tier_local.__file__).parent.parent)
     return environment | {

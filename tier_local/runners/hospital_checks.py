@@ -1,4 +1,4 @@
-"""``collegium hospital doctor``: all that a round will need of a hospital."""
+"""The checks of `collegium hospital doctor`."""
 
 import subprocess
 import sys
@@ -28,7 +28,14 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_recor
 def hospital_checks(
     hospital: HospitalSettings, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
 ) -> list[Check]:
-    """Of the machine, of its way to the network, and with ``spec`` of that task."""
+    """Check that a hospital is ready for a round: sandbox, policy, data, disk and connection.
+
+    Args:
+        hospital: The hospital's settings.
+        settings_file: The file that they were read from.
+        spec: A task to test with a short trial round, or None to skip this.
+        now: The current time, for tests.
+    """
     now = now or datetime.now(UTC)
     policy = _run_check("policy", lambda: _check_policy(hospital))
     own = [
@@ -127,7 +134,7 @@ def _check_connection(hospital: HospitalSettings, settings_file: Path, now: date
 
 
 def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
-    """In a process that is confined as the site is: what it cannot read, the site cannot."""
+    """Run a trial round in the site's sandbox, so that it has exactly the site's file access."""
     site = hospital.site_file()
     with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:
         scratch = Path(name)

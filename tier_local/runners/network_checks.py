@@ -1,4 +1,4 @@
-"""The inner tier's part of ``collegium node doctor``: the federation, and what hospitals say to a task."""
+"""The local tier's checks for `collegium node doctor`: server, site connections and a dry run."""
 
 import secrets
 import time
@@ -19,14 +19,22 @@ from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
 
 DRY_RUN_TIMEOUT_S = 900.0
-"""A hospital reads all its records, and hashes a base model that is new."""
+"""Generous, because a site reads its whole data files and may have to hash a new base model."""
 _TRANSIENT_RULES = (Rule.HOURS, Rule.STEPS_PER_DAY)
 
 
 def network_checks(
     network: Network, spec: TaskSpec | None, out_folder: Path, exit_with_parent: int | None, *, must_run: bool
 ) -> list[Check]:
-    """What there is to say; nothing is raised for what is found."""
+    """Check the network's server and sites. Problems are returned as failed checks, not raised.
+
+    Args:
+        network: The network's configuration.
+        spec: A task that the sites check in a dry run, or None to skip this.
+        out_folder: Receives the dry run's log.
+        exit_with_parent: Id of a process whose exit stops the dry run, or None.
+        must_run: Whether an unreachable server counts as a failure.
+    """
     found: list[Check] = []
     connected = names = [site.name for site in network.sites]
     try:

@@ -1,4 +1,4 @@
-"""What a node can see of its federation without a job: who is connected, and when certificates end."""
+"""A network's status between jobs: which sites are connected, and when certificates expire."""
 
 from contextlib import suppress
 
@@ -11,10 +11,10 @@ from tier_local.provisioning.kit_checks import fetch_server_validity
 
 
 def get_network_status(network: Network) -> NetworkStatus:
-    """The network as it is now; sites on this machine are always there.
+    """Query the server for connected sites and certificate expiry. Local sites are always connected.
 
     Raises:
-        InvalidInputError: the admin's kit is none.
+        InvalidInputError: The admin kit is invalid.
     """
     names = [site.name for site in network.sites]
     if network.environment != "production" or network.admin_kit is None:
@@ -23,7 +23,7 @@ def get_network_status(network: Network) -> NetworkStatus:
     expiries = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
     ailments: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(OSError, JobFailedError):
-        # A server that was not started again after a renewal still shows its old certificate.
+        # A server that was not restarted after a renewal still presents its old certificate.
         expiries.append(fetch_server_validity(kit)[1])
         connected = list_connected_sites(kit)
         ailments = {name: None if name in connected else "not_connected" for name in names}

@@ -1,8 +1,8 @@
-"""A server or a site of a deployed federation: a process that lives across rounds and leaves nothing behind.
+"""Supervisor for a long-running NVFlare server or site.
 
-``serve`` runs NVFlare in a process tree of its own until it is asked to stop, anew if it ends. Meanwhile it
-holds a lock in the kit's folder: the operating system lets go of it however the process dies, so
-``get_running_pid`` never lies. NVFlare's processes are confined (``profile``), this one is not.
+`serve` runs NVFlare in its own process tree and restarts it when it exits. It holds a file lock in the kit's
+folder, which the kernel releases however the process dies, so `get_running_pid` is never stale. NVFlare's
+processes are sandboxed (see `sandbox_profiles`); the supervisor is not.
 """
 
 import contextlib
@@ -35,27 +35,31 @@ _MODULE = "tier_local.nvflare_patches.filtered_process"
 _GRACE_SECONDS = 5.0
 _POLL_SECONDS = 0.5
 _STARTUP_SECONDS = 20.0
-"""NVFlare that ends sooner after its first start has a fault that stays, such as a port that is taken."""
+"""An exit this soon after the first start indicates a permanent problem, such as a port in use."""
 _RESTART_SECONDS = 5.0
 _DAY_SECONDS = 86_400.0
 
 
 class AlreadyRunningError(InvalidInputError):
-    """Another process runs the same kit."""
+    """Another process is already running this kit."""
 
 
 def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
-    """Run the kit's server or site here until SIGTERM, SIGINT or SIGHUP; then nothing of it lives.
+    """Run a server or site until SIGTERM, SIGINT or SIGHUP, then stop all its processes.
 
-    NVFlare is started again when it ended: a site's ends when a busy server does not answer its registration.
+    NVFlare is restarted when it exits, as a site does if a busy server ignores its registration.
+
+    Args:
+        kit: The startup kit of the server or site.
+        exit_with_parent: Id of a process whose exit also stops NVFlare, or None.
 
     Raises:
-        InvalidInputError: it is an admin's kit, the site's own file is missing, the kit runs already, its certificate
-            is not valid, or its processes cannot be confined.
-        JobFailedError: NVFlare ended by itself as soon as it was started, so that somebody has to look.
+        InvalidInputError: The kit is an admin's, lacks its site file, is already running or has an invalid
+            certificate, or sandboxing is unavailable.
+        JobFailedError: NVFlare exited right after its first start.
     """
     _require_servable(kit)
-    # Not an Event: its lock may be held by the very wait that a handler interrupts.
+    # Not an Event: the wait that the signal handler interrupts may hold the Event's lock.
     stop_signals: SimpleQueue[int] = SimpleQueue()
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signal_number, lambda number, _frame: stop_signals.put(number))
@@ -85,7 +89,7 @@ def _run(
     watch: "_CertificateWatch",
     stop_signals: "SimpleQueue[int]",
 ) -> int | None:
-    """NVFlare's exit code when it ended by itself, None when this process was asked to stop."""
+    """Run NVFlare once; return its exit code, or None if a stop signal arrived."""
     command, environment = sandboxed_command(kit)
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
@@ -100,12 +104,12 @@ def _run(
 
 
 def rotate_log(kit: Kit) -> None:
-    """Keep the kit's log beside, in place of the last one, and empty it, once it is long.
+    """Copy the kit's log to `collegium.log.1` and truncate it, if it exceeds `MAX_LOG_BYTES`.
 
-    Other hospitals can make NVFlare write lines without end. Who writes goes on in the same file.
+    Other hospitals can make NVFlare log without limit. Truncating in place lets writers keep the file open.
     """
     log = kit.folder / LOG_FILE
-    # The disk may be full, or the file removed: that ends no hospital's work.
+    # A full disk or a deleted log must not stop the process.
     with contextlib.suppress(OSError):
         if log.stat().st_size > MAX_LOG_BYTES:
             try:
@@ -115,14 +119,14 @@ def rotate_log(kit: Kit) -> None:
 
 
 class _CertificateWatch:
-    """Says every day on stderr that a certificate ends soon."""
+    """Warns on stderr, once a day, if the kit's certificate expires soon."""
 
     def __init__(self, kit: Kit) -> None:
         self._kit = kit
         self._next_check_s = 0.0
 
     def check(self, monotonic_s: float, now: datetime) -> None:
-        """Say it, if it is true and has not been said today."""
+        """Check the certificate, unless that was done in the last 24 hours."""
         if monotonic_s < self._next_check_s:
             return
         self._next_check_s = monotonic_s + _DAY_SECONDS
@@ -131,7 +135,7 @@ class _CertificateWatch:
 
 
 def get_running_pid(kit: Kit) -> int | None:
-    """The id of the process that serves the kit, None when nobody does."""
+    """Return the id of the process that serves the kit, or None if it is not running."""
     try:
         with (kit.folder / _LOCK_FILE).open("rb") as lock:
             if not try_lock(lock, shared=True):
@@ -142,7 +146,7 @@ def get_running_pid(kit: Kit) -> int | None:
 
 
 def _wait_for_signal(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
-    """Whether a signal comes within that time."""
+    """Return whether a stop signal arrives within the timeout."""
     try:
         signals.get(timeout=timeout_seconds)
     except Empty:
@@ -170,10 +174,10 @@ def _require_servable(kit: Kit) -> None:
 
 
 def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
-    """The command that serves the kit confined, and its environment; makes what it writes in.
+    """Prepare the kit's workspace; return the command and environment that run NVFlare sandboxed.
 
     Raises:
-        InvalidInputError: as ``build_command`` and ``build_environment``.
+        InvalidInputError: The kit is an admin's, or lacks its site file.
     """
     profile = build_kit_profile(kit)
     make_workspace(kit, profile)
@@ -183,10 +187,10 @@ def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
 
 
 def build_command(kit: Kit) -> list[str]:
-    """NVFlare's command that serves the kit.
+    """Return the command line that starts NVFlare for a server or site kit.
 
     Raises:
-        InvalidInputError: it is an admin's kit.
+        InvalidInputError: The kit is an admin's.
     """
     if kit.role is Role.ADMIN:
         raise InvalidInputError(
@@ -200,10 +204,10 @@ def build_command(kit: Kit) -> list[str]:
 
 
 def build_environment(kit: Kit) -> dict[str, str]:
-    """The environment in which the kit is served.
+    """Return the environment variables for the kit's NVFlare processes.
 
     Raises:
-        InvalidInputError: a site's own file is missing.
+        InvalidInputError: A site's kit lacks its site file.
     """
     is_site = kit.role is Role.SITE
     threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1

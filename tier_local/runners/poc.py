@@ -1,12 +1,10 @@
-"""An inner job in a federation of its own on this machine: provisioned, started and ended for that one job.
+"""Running an inner job in a temporary federation on this machine (proof-of-concept mode).
 
-Unlike in the simulator, server and sites are the processes that a hospital network deploys, over mutual TLS,
-with kits and keys of their own; unlike in a deployed federation, nothing of them is there before or after.
-NVFlare's own POC environment keeps one workspace for all of a user's jobs, so this one is made with
-``provision`` instead.
+Unlike in the simulator, server and sites are the production processes, with their own kits and mutual TLS.
+They are provisioned for one job. NVFlare's own POC mode is not used, because it shares one workspace between
+all of a user's jobs.
 
-However the job ends, or whoever dies, its processes end and its folder is removed (``processes``); who asks
-again gets a new one.
+However the job ends, even if this process is killed, its processes are stopped and its folder is removed.
 """
 
 import contextlib
@@ -33,26 +31,28 @@ from tier_local.runners.participant import sandboxed_command
 from tier_local.runners.production import open_session, run_in_session
 
 _SERVER_TIMEOUT_S = 60.0
-"""How long a server that has just been started may be too busy to answer."""
+"""How long a newly started server may be too busy to respond."""
 _HOST = "localhost"
 _PROJECT = "poc"
 _POLL_SECONDS = 0.1
 
 
 def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """The job's outcome and adapter; no process of it lives when this returns or raises.
+    """Provision a local federation, run the job in it, and return the outcome and adapter, if any.
+
+    All its processes have exited when this returns or raises.
 
     Raises:
-        InvalidInputError: the network file lacks a folder.
-        DeadlineExceededError: the deadline came first.
-        JobFailedError: the federation did not start, or ended without an outcome.
+        InvalidInputError: The network lacks `model_cache` or a site's `data_folder`.
+        DeadlineExceededError: The deadline passed.
+        JobFailedError: The federation did not start, or the job ended without an outcome.
     """
     unit = "steps" if request.kind == "train" else "records"
     Progress(stage=Stage.STARTING, done=0, total=1, unit=unit).write(request.out_folder / PROGRESS_FILE)
     with tempfile.TemporaryDirectory(prefix="collegium-poc-") as folder:
         scratch = Path(folder)
         with ProcessTree.create(exit_with_parent=request.exit_with_parent, scratch_folder=scratch) as tree:
-            # The commands that make the kits are in the tree too.
+            # Include the provisioning subprocesses in the tree.
             tree.mark_children()
             kits = _make_kits(request, scratch)
             processes = _start(request, kits, tree)
@@ -71,7 +71,7 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
 
 @contextlib.contextmanager
 def _temporary_files_in(folder: Path) -> Iterator[None]:
-    """What this process leaves there when it is killed, NVFlare's files too, goes with the folder."""
+    """Put this process's temporary files into `folder`, which is removed even if it is killed."""
     before, tempfile.tempdir = tempfile.tempdir, str(folder)
     try:
         yield
@@ -136,7 +136,7 @@ def _wait_for_server(
 def _wait_for_sites(
     request: JobRequest, session: Any, processes: Mapping[str, "subprocess.Popen[bytes]"]
 ) -> None:
-    """Until all are in: a job would begin without those that come late."""
+    """Wait until all sites have connected, because a job would start without the late ones."""
     sites = {site.name for site in request.network.sites}
     while sites - {client.name for client in session.get_connected_client_list()}:
         _check_and_sleep(request, processes)

@@ -1,8 +1,8 @@
-"""An inner job in the federation that the network has deployed: submitted, followed, picked up again.
+"""Running an inner job on a network's deployed NVFlare server.
 
-The job is submitted under a token. Whoever asks again under the same token, after a crash say, follows the
-job that is there, running or done. If that one failed, another is submitted, one each time that somebody
-asks: a hospital may permit today what it refused yesterday. NVFlare's server is what remembers.
+Jobs are submitted with an idempotency token, which the server stores. A repeated request, for example after a
+crash, resumes the existing job, whether running or finished. If that job failed, each request submits one new
+attempt, because a hospital may allow today what it refused yesterday.
 """
 
 import contextlib
@@ -33,22 +33,22 @@ _FINISHED_PREFIX = "FINISHED"
 _SUBMITTED = "SUBMITTED"
 _RUNNING = "RUNNING"
 _OUTCOME_TIMEOUT_S = 15.0
-"""So long the server may fail to give out what came of a finished job, before that counts as lost."""
+"""How long to retry downloading a finished job's outcome before it counts as lost."""
 
 
 class _OutcomeLostError(JobFailedError):
-    """The server has finished the job, and cannot give out what came of it."""
+    """The server finished the job but cannot deliver its outcome."""
 
 
 def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """The outcome and the adapter of the job with the request's token.
+    """Submit or resume the job, wait for it, and return its outcome and adapter, if any.
 
-    When this process is killed, the job goes on. While the server is away, it is waited for.
+    The job continues if this process is killed. An unreachable server is retried until the deadline.
 
     Raises:
-        InvalidInputError: the network file names no startup kit of an admin.
-        DeadlineExceededError: the deadline came first; the job is aborted.
-        JobFailedError: the server is away, refuses the job, or ended it without an outcome.
+        InvalidInputError: The network has no `admin_kit`.
+        DeadlineExceededError: The deadline passed; the job is aborted.
+        JobFailedError: The server is unreachable, rejects the job, or ends it without an outcome.
     """
 
     def run() -> tuple[Outcome, memoryview | None]:
@@ -59,7 +59,7 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
 
 
 def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """As ``run_deployed``, in a session that is there."""
+    """Run the job as `run_deployed` does, in an open NVFlare admin session."""
     for attempt in count(1):
         token = f"{_submit_token(request)}.{attempt}"
         job_id = _find_job(session, token)
@@ -73,7 +73,7 @@ def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryvi
                     partial(_download, session, job_id), _OutcomeLostError, _OUTCOME_TIMEOUT_S
                 )
             except _OutcomeLostError:
-                # Its disk was full, say. The same job would be found again at every question.
+                # The server's disk may have been full. Try a new job, or every request would find this one.
                 if is_new:
                     raise
                 continue
@@ -87,12 +87,12 @@ def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryvi
 
 
 def _is_too_late(request: JobRequest) -> bool:
-    """Whether no site could answer a job that was submitted now."""
+    """Return whether the deadline for the sites' replies has passed."""
     return request.reply_deadline_unix_s is not None and time.time() >= request.reply_deadline_unix_s
 
 
 def _submit_token(request: JobRequest) -> str:
-    """What was asked for by whom, and a digest of all that goes into it: other bytes are another job."""
+    """Build the idempotency token from the request's purpose and a digest of all its inputs."""
     content = {
         "kind": request.kind,
         "spec": sha256_digest(request.spec),
@@ -107,12 +107,11 @@ def _submit_token(request: JobRequest) -> str:
 
 @contextlib.contextmanager
 def open_session(request: JobRequest) -> Iterator[Any]:
-    """NVFlare's session as the network's admin; what NVFlare prints meanwhile goes to the job's log.
+    """Open an NVFlare admin session, redirecting this process's output to the job's log meanwhile.
 
     Raises:
-        InvalidInputError: the network file names no startup kit of an admin.
-        ServerUnavailableError: the server does not answer.
-        JobFailedError: the server refuses; all calls of the session raise these too.
+        InvalidInputError: The network has no `admin_kit`.
+        JobFailedError: The server is unreachable or rejects the request. Session calls raise this too.
     """
     if request.network.admin_kit is None:
         raise InvalidInputError("the network file names no admin_kit")
@@ -123,10 +122,10 @@ def open_session(request: JobRequest) -> Iterator[Any]:
 
 
 def _find_job(session: Any, token: str) -> str | None:
-    """The id of the token's job, if there is one.
+    """Return the id of the job with this token, or None.
 
-    Looked for before a job is submitted: the same job written again holds another time to answer by, and
-    NVFlare refuses a token that comes back with other content.
+    Must precede submission: a rebuilt job has a new reply deadline, and NVFlare rejects a known token with
+    different content.
     """
     from nvflare.fuel.flare_api.api_spec import JobNotFound
 
@@ -137,17 +136,15 @@ def _find_job(session: Any, token: str) -> str | None:
 
 
 def _submit(session: Any, request: JobRequest, token: str) -> str:
-    """The new job's id. Its folder is gone before the job is followed, which may be killed at any time."""
+    """Submit the job and return its id. Deletes the job folder now, as the process may be killed later."""
     with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX) as scratch:
         return str(session.submit_job(str(request.write_folder(Path(scratch))), submit_token=token))
 
 
 def _wait_for_job(session: Any, request: JobRequest, job_id: str) -> str:
-    """Wait for the job's end; its last status.
+    """Poll until the job finishes, and return its final status.
 
-    Raises:
-        DeadlineExceededError, JobFailedError: the deadline came, or the time for answers before the job could begin; the
-            job is aborted.
+    Aborts the job and raises if the deadline passes, or if the reply deadline passes before it starts.
     """
     from nvflare.fuel.flare_api.api_spec import JobNotFound, JobNotRunning
 
@@ -174,14 +171,14 @@ def _wait_for_job(session: Any, request: JobRequest, job_id: str) -> str:
 
 
 def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
-    """What came of a finished job. Raises _OutcomeLost."""
+    """Download a finished job's outcome and adapter. Raises `_OutcomeLostError`."""
     from nvflare.fuel.flare_api.api_spec import InternalError
 
     with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX) as scratch:
         try:
             result = Path(session.download_job_result(job_id, destination=str(Path(scratch) / "result")))
         except InternalError as error:
-            # The server answers, so that it is not away.
+            # The server is reachable; it has lost the result.
             raise _OutcomeLostError(f"the outcome of the job {job_id} is not to be had: {error}") from error
         outcomes = sorted(result.rglob(OUTCOME_FILE))
         if not outcomes:
@@ -192,7 +189,7 @@ def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
 
 @contextlib.contextmanager
 def _redirect_output(request: JobRequest) -> Iterator[None]:
-    """What NVFlare prints in this process goes to the job's log."""
+    """Redirect this process's stdout and stderr to the job's log."""
     log = os.open(request.out_folder / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     saved = os.dup(1), os.dup(2)
     os.dup2(log, 1)

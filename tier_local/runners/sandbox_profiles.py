@@ -1,7 +1,7 @@
-"""What the processes of a federation's server or site reach of their machine (``collegium.system.sandbox``).
+"""Sandbox profiles for NVFlare's server and site processes (see `collegium.system.sandbox`).
 
-They read the kit, and write in some folders of it only: in the kit stands also who they are and what they may
-read, which the next start believes.
+The processes can read their kit but write only to some of its subfolders. The kit defines their identity and
+what they may read, and the next start trusts it.
 """
 
 import shutil
@@ -16,14 +16,14 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
 _LINKED_INTO_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
-"""What is written in the workspace and looked for in the kit."""
+"""Files that are written in the workspace and symlinked into the kit's folder."""
 
 
 def build_kit_profile(kit: Kit) -> Sandbox:
-    """The kit, with a workspace to write in; and of a site what ``build_site_profile`` says.
+    """Return the sandbox profile for a kit: a read-only kit, a writable workspace, and a site's files.
 
     Raises:
-        InvalidInputError: a site's own file is missing.
+        InvalidInputError: A site's kit lacks its site file.
     """
     own = (
         build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
@@ -34,7 +34,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 
 def build_site_profile(site: SiteFile) -> Sandbox:
-    """A site's records, base models, policy and state folder."""
+    """Return a profile that can read a site's data, models and policy, write its state and use GPUs."""
     writes = () if site.state_folder is None else (site.state_folder,)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True
@@ -42,13 +42,13 @@ def build_site_profile(site: SiteFile) -> Sandbox:
 
 
 def scratch_folder(kit: Kit) -> Path:
-    """Where temporary files go."""
+    """Return the kit's folder for temporary files."""
     return kit.folder / "tmp"
 
 
 def make_workspace(kit: Kit, profile: Sandbox) -> None:
-    """Make what the kit's processes write in, and the workspace such that NVFlare takes it for the kit."""
-    # What killed processes left.
+    """Create the profile's writable folders, and link the kit's files into NVFlare's workspace."""
+    # Remove leftovers of killed processes.
     shutil.rmtree(scratch_folder(kit), ignore_errors=True)
     for folder in profile.write:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -61,7 +61,7 @@ def make_workspace(kit: Kit, profile: Sandbox) -> None:
 
 
 def _link_files(folder: Path, source: Path) -> None:
-    """Make ``folder`` one of links to files of ``source``; NVFlare looks into no folder that is a link."""
+    """Fill `folder` with symlinks to the files in `source`; NVFlare ignores symlinked folders."""
     _clear(folder)
     folder.mkdir()
     folder.chmod(0o755)
@@ -79,19 +79,19 @@ def _clear(path: Path) -> None:
 def _readable_paths(site: SiteFile) -> Iterator[Path]:
     yield site.model_cache
     yield site.data_folder
-    # They may be links to another disk.
+    # Listed separately, because they may be symlinks to another disk.
     yield from (site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE))
     if site.policy_file is not None and site.policy_file.exists():
         yield site.policy_file.parent if has_dedicated_folder(site, site.policy_file) else site.policy_file
 
 
 def has_dedicated_folder(site: SiteFile, policy_file: Path) -> bool:
-    """Whether nothing but the site's own things lies where its policy does.
+    """Return whether the policy file's folder contains only the site's own files.
 
-    Then the site can read the folder, and a policy that somebody puts in the old one's place. Else it can
-    read the file that is there when it starts.
+    If so, the sandbox allows the whole folder, and the site sees a replaced policy file. Otherwise it allows
+    only the file that exists at start-up.
     """
     own = {policy_file, site.data_folder, site.state_folder, site.model_cache}
     own |= {site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE)}
-    # An empty file tells nobody anything: the kill switch, say.
+    # Empty files, such as the kill switch, reveal nothing.
     return all(path in own or path.lstat().st_size == 0 for path in policy_file.parent.iterdir())

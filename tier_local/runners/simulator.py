@@ -1,9 +1,8 @@
-"""An inner job in NVFlare's simulator: server and sites as processes of this machine, for one job.
+"""Running an inner job in NVFlare's simulator, with the server and all sites on this machine.
 
-The simulator spawns processes in sessions of their own and waits without a deadline. So it runs in a
-marked process tree (``processes``), while this module waits for the outcome, the deadline, or the
-simulator's end, and then ends the tree. The simulator's own way out takes seconds of sleeping and leaves
-nothing that anyone needs.
+The simulator starts processes in separate sessions and waits without a timeout. It therefore runs in a
+supervised process tree, which this module stops as soon as the outcome is written, the deadline passes or the
+simulator exits. The simulator's own shutdown sleeps for seconds and produces nothing that is needed.
 """
 
 import json
@@ -28,16 +27,18 @@ from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environm
 _POLL_SECONDS = 0.2
 _MAX_ATTEMPTS = 3
 _SITE_START_TIMEOUT_S = 60.0
-"""All sites start in the same second; one that is so much later than the first will not come."""
+"""All sites start within a second, so one that is this much later than the first has failed."""
 _SERVER_RUN_FOLDER = Path("server", "simulate_job")
 
 
 def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """The job's outcome and adapter; no process of it lives when this returns or raises.
+    """Run the job in the simulator, and return its outcome and adapter, if any.
+
+    All its processes have exited when this returns or raises.
 
     Raises:
-        DeadlineExceededError: the deadline came first.
-        JobFailedError: the simulator ended without an outcome.
+        DeadlineExceededError: The deadline passed.
+        JobFailedError: The simulator ended without an outcome.
     """
     attempts = 1
     while True:
@@ -50,10 +51,10 @@ def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
 
 
 class SiteNotStartedError(JobFailedError):
-    """A site's process never came up.
+    """A site's process did not start.
 
-    The simulator picks free ports, closes them and lets its processes open them again a second later; by
-    then another job on the machine may have one. Another attempt gets other ports.
+    The simulator picks free ports and binds them only a second later, when another job may have taken one. A
+    retry gets different ports.
     """
 
 
@@ -71,7 +72,7 @@ def _attempt(request: JobRequest) -> tuple[Outcome, memoryview | None]:
                 outcome = _wait(request, scratch, simulator, tree)
             except JobFailedError as failure:
                 raise type(failure)(f"{failure}; the log is {request.out_folder / LOG_FILE}") from failure
-        # The tree is stopped here, and it was still writing a moment ago; the outcome was written last.
+        # The processes are stopped now. The result is complete, because the outcome is written last.
         result = scratch / "nvflare" / _SERVER_RUN_FOLDER / RESULT_FILE
         return outcome, mmap_copy(result) if result.exists() else None
 
@@ -88,14 +89,14 @@ def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.
         *(sys.executable, "-P", "-m", "tier_local.nvflare_patches.simulator_process"),
         str(request.write_folder(scratch)),
         *("-w", str(workspace), "-c", ",".join(sites)),
-        # As many threads as sites: with fewer, NVFlare would start each site's process anew for each task.
+        # One thread per site: with fewer, NVFlare restarts each site's process for every task.
         *("-t", str(len(sites))),
     ]
     log = os.open(request.out_folder / LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     try:
         return tree.start(
             command,
-            # What killed processes would leave in the system's temporary folder goes with the scratch folder.
+            # Temporary files of killed processes are removed with the scratch folder.
             env=federation_environment(request.network.threads_per_site, scratch)
             | SITE_ENVIRONMENT
             | {"TMPDIR": str(scratch / "tmp")},
@@ -135,7 +136,7 @@ def _wait(
     while not outcome_file.exists():
         request.check_deadline()
         failure = watch.failure()
-        # Looked at after the failure: an outcome that came just before it still counts.
+        # Check again: an outcome that was written just before the failure still counts.
         if failure is not None and not outcome_file.exists():
             raise failure
         progress.update()
@@ -148,7 +149,14 @@ def _wait(
 
 
 class ProcessMonitor:
-    """Notices who died that the job cannot do without; NVFlare itself waits for a dead site for ever."""
+    """Detects dead processes that the job needs; NVFlare itself waits for a dead site forever.
+
+    Args:
+        min_sites: Number of sites that must reply.
+        process_files: For each site, the file to which it writes its process id.
+        simulator: The simulator's process.
+        tree: The job's process tree.
+    """
 
     def __init__(
         self,
@@ -162,7 +170,7 @@ class ProcessMonitor:
         self._all_started_by = float("inf")
 
     def failure(self) -> JobFailedError | None:
-        """Why the job cannot go on, if it cannot."""
+        """Return the error that prevents the job from finishing, or None."""
         if not self._tree.has_watchdog:
             return JobFailedError("the guardian of the job's processes was killed")
         started = {site: file.read_text() for site, file in self._process_files.items() if file.exists()}
@@ -186,7 +194,7 @@ class ProcessMonitor:
 
 
 class _ProgressAggregator:
-    """Adds the sites' progress up and writes it where the caller looks."""
+    """Sums the sites' progress into the job's progress file."""
 
     def __init__(self, request: JobRequest, scratch: Path) -> None:
         self._file = request.out_folder / PROGRESS_FILE
@@ -196,11 +204,11 @@ class _ProgressAggregator:
         self._last.write(self._file)
 
     def update(self) -> None:
-        """Write the sum, when it changed."""
+        """Write the total progress if it has changed."""
         sites = [Progress.model_validate_json(f.read_bytes()) for f in self._site_files if f.exists()]
         if not sites:
             return
-        # The slowest site says what the job is doing.
+        # The job's stage is that of the slowest site.
         stage = min((site.stage for site in sites), key=list(Stage).index)
         done, total = sum(site.done for site in sites), sum(site.total for site in sites)
         now = Progress(stage=stage, done=done, total=total, unit=self._unit)
@@ -209,7 +217,7 @@ class _ProgressAggregator:
             now.write(self._file)
 
     def finish(self) -> None:
-        """Say that all is done."""
+        """Mark the job as done."""
         self.update()
         self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}).write(self._file)
 
