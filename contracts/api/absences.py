@@ -1,4 +1,4 @@
-"""Who did not take part in a round."""
+"""Schemas for nodes that were drawn for a round but did not take part."""
 
 from typing import Literal
 
@@ -12,10 +12,10 @@ WorkingPhase = Literal["training", "opening", "committing", "revealing", "attest
 
 
 class AbsenceResponse(ResponseModel):
-    """A node that did not hand in what a phase asked of it, or cannot at the moment.
+    """A node that missed a phase, or that currently cannot complete it.
 
-    ``explanation`` and ``advice`` are for people. ``reason`` and ``since_unix_s`` are null where the coordinator noted
-    nothing.
+    `explanation` and `advice` are human-readable. `reason` and `since_unix_s` are null if the round
+    coordinator reported no cause.
     """
 
     node: str
@@ -32,6 +32,6 @@ class AbsenceResponse(ResponseModel):
 
 
 class AbsenceList(ResponseModel):
-    """Who did not take part in a round, by phase."""
+    """The absences of one round, ordered by phase."""
 
     items: tuple[AbsenceResponse, ...]

@@ -1,4 +1,4 @@
-"""Whether the audit log is whole, as far as the hub itself can tell."""
+"""Schema for the result of the hub's own audit log integrity check."""
 
 from typing import Literal
 
@@ -6,10 +6,11 @@ from contracts.api.base import ResponseModel
 
 
 class AuditStateResponse(ResponseModel):
-    """``anchored_rows`` have their root on chain. The hub reads all rows again once a day.
+    """State of the audit log, which the hub re-verifies once a day.
 
-    It has got to ``checked_rows``, and ``is_check_complete`` when that was the newest then. ``lost_rows`` are those
-    that a restore from a backup owns up to. At ``fault_row`` it found a ``fault``, and stopped.
+    `anchored_rows` rows have their Merkle root on chain. The check has verified `checked_rows` rows;
+    `is_check_complete` is true if it reached the newest row. `lost_rows` counts rows recorded as lost by a
+    restore from backup. If the check found a `fault`, it stopped at `fault_row`.
     """
 
     rows: int

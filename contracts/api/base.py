@@ -1,4 +1,4 @@
-"""What all answers are made of."""
+"""Base classes and field types of the API's schemas."""
 
 from typing import Annotated, Any, Generic, Self, TypeVar
 
@@ -12,7 +12,7 @@ def _parse_amount(value: Any) -> Any:
         return int(value)
     if isinstance(value, int) and not isinstance(value, bool):
         return value
-    raise ValueError("an amount is a decimal string of base units")
+    raise ValueError("an amount must be a decimal string, in the token's base units")
 
 
 Amount = Annotated[
@@ -23,22 +23,26 @@ Amount = Annotated[
     WithJsonSchema({"type": "string", "pattern": "^[0-9]{1,78}$"}),
 ]
 AddressText = Annotated[str, Field(pattern=r"^0x[0-9a-fA-F]{40}$")]
-"""An address by its form alone: a checksum costs a hash, and a round names hundreds."""
+"""An address, checked for its format only. Checksums cost a hash each, and a round lists hundreds."""
 Name = Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9 ._\-]{0,99}$")]
 StrictInteger = Annotated[int, Field(strict=True)]
-"""``true`` is no number, and neither is ``"1"``."""
+"""An integer that rejects `true` and `"1"`."""
 NonNegativeInt = Annotated[StrictInteger, Field(ge=0, lt=1 << 63)]
 
 
 class ResponseModel(BaseModel):
-    """Any answer; made of JSON, or of an object with the same attributes. More fields do not disturb."""
+    """Base class of all responses. Unknown fields are ignored, so old clients can read a newer hub."""
 
-    # Built at first use: a command imports dozens of these and reads one.
+    # Build lazily: a CLI command imports dozens of these models but uses only one.
     model_config = ConfigDict(frozen=True, extra="ignore", from_attributes=True, defer_build=True)
 
     @classmethod
     def from_source(cls, source: object, /, **others: object) -> Self:
-        """The answer with the fields given, and the rest from ``source`` by name. Raises ValidationError."""
+        """Build a response from the attributes of `source`, overridden by `others`.
+
+        Raises:
+            pydantic.ValidationError: A field is missing or invalid.
+        """
         return cls.model_validate(vars(source) | others)
 
 
@@ -46,7 +50,7 @@ Item = TypeVar("Item", bound=BaseModel)
 
 
 class ListPage(ResponseModel, Generic[Item]):
-    """A page of a list; ``next_cursor`` asks for the one after it, and is null on the last."""
+    """One page of a list. Pass `next_cursor` to get the next page; it is null on the last one."""
 
     next_cursor: str | None
     items: tuple[Item, ...]

@@ -1,15 +1,15 @@
-"""What people say at the hub about a task or a fault. Nothing of it is on chain, or binds anybody."""
+"""Schemas for comments on tasks and faults. Comments are stored at the hub and are not binding."""
 
 from typing import Literal
 
 from contracts.api.base import ResponseModel
 
 CommentKind = Literal["declined", "explained", "upheld"]
-"""A network declines a task, or explains its fault; an admin upholds a fault."""
+"""A network declines a task or explains its fault, or an admin upholds a fault."""
 
 
 class CommentResponse(ResponseModel):
-    """A remark about a node; ``round`` is 0 where it is about the whole task."""
+    """A comment about a node. `round` is 0 if it concerns the whole task."""
 
     kind: CommentKind
     task: int

@@ -1,4 +1,4 @@
-"""What differs between the results of two models, and whether that is more than chance."""
+"""Comparison of two models' evaluation results, with confidence intervals."""
 
 from collections.abc import Sequence
 from typing import Literal, Self
@@ -11,10 +11,10 @@ ComparisonBasis = Literal["same_test_set", "different_test_sets", "not_evaluated
 
 
 class DifferenceResponse(ResponseModel):
-    """The accuracy of b less that of a, with its 95 % interval; ``stratum`` is null for all records.
+    """Accuracy of model b minus accuracy of model a, with its 95% confidence interval.
 
-    ``is_significant``: the interval leaves out 0. Among many strata, chance alone can do that to one in
-    twenty; ``is_significant_corrected`` allows for their number (Bonferroni).
+    `stratum` is null for the whole test set. `is_significant` is true if the interval excludes 0.
+    `is_significant_corrected` applies the Bonferroni correction for the number of strata.
     """
 
     stratum: str | None
@@ -29,10 +29,10 @@ class DifferenceResponse(ResponseModel):
 
 
 class ComparisonResponse(ResponseModel):
-    """Two models side by side; a difference is b less a, and is given only on the same test set.
+    """Results of two models. Differences are b minus a, and are given only for a shared test set.
 
-    ``overall`` is null where one has no accuracy. A loss comes without its spread, so nothing says whether
-    ``loss_difference_nats`` is more than chance.
+    `overall` is null if either model has no accuracy. Losses are stored without their variance, so
+    `loss_difference_nats` has no confidence interval.
     """
 
     basis: ComparisonBasis
@@ -44,7 +44,7 @@ class ComparisonResponse(ResponseModel):
 
     @classmethod
     def between(cls, results_a: Sequence[ResultsResponse], results_b: Sequence[ResultsResponse]) -> Self:
-        """The comparison on the first of a's test sets that b was measured on too."""
+        """Compare two models on the first test set in `results_a` that is also in `results_b`."""
         pair = next(((a, b) for a in results_a for b in results_b if _have_one_test_set(a, b)), None)
         if pair is None:
             basis: ComparisonBasis = "different_test_sets" if results_a and results_b else "not_evaluated"

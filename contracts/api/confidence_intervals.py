@@ -1,4 +1,4 @@
-"""Intervals of a proportion, and of the difference of two, from counts alone."""
+"""Confidence intervals for a proportion, and for the difference of two proportions."""
 
 from math import hypot, sqrt
 from statistics import NormalDist
@@ -7,14 +7,19 @@ _ALPHA = 0.05
 
 
 def wilson(correct: int, records: int, num_comparisons: int = 1) -> tuple[float, float]:
-    """The 95 % interval of ``correct / records`` (Wilson 1927), exact enough for few records and for 0 or 1.
+    """Return the 95% Wilson score interval of `correct / records` (Wilson 1927).
 
-    With ``num_comparisons`` it is so wide that so many intervals hold all together (Bonferroni).
+    Unlike the normal approximation, it stays valid for small samples and for proportions of 0 or 1.
+
+    Args:
+        correct: Number of successes.
+        records: Number of trials; at least 1.
+        num_comparisons: Number of intervals that must hold simultaneously (Bonferroni correction).
     """
     z, found = NormalDist().inv_cdf(1 - _ALPHA / num_comparisons / 2), correct / records
     middle, scale = found + z**2 / (2 * records), 1 + z**2 / records
     half_width = z * sqrt(found * (1 - found) / records + z**2 / (4 * records**2))
-    # Rounding must not put an end beyond 0 or 1, nor leave them out.
+    # Clamp, so that rounding neither exceeds [0, 1] nor excludes an observed 0 or 1.
     return (
         0.0 if correct == 0 else max(0.0, (middle - half_width) / scale),
         1.0 if correct == records else min(1.0, (middle + half_width) / scale),
@@ -24,10 +29,15 @@ def wilson(correct: int, records: int, num_comparisons: int = 1) -> tuple[float,
 def newcombe_interval(
     first: tuple[int, int], second: tuple[int, int], num_comparisons: int = 1
 ) -> tuple[float, float]:
-    """The 95 % interval of the second proportion less the first; each is (correct, records).
+    """Return the 95% interval of the second proportion minus the first.
 
-    Method 10 of Newcombe 1998, Statistics in Medicine 17, 873-890. It takes the samples for independent. Two
-    models on the same records tend to fail at the same ones: then it is wider than it need be.
+    Uses method 10 of Newcombe 1998 (Statistics in Medicine 17, 873-890), which assumes independent samples.
+    Two models tend to fail on the same records, so for one shared test set the interval is conservative.
+
+    Args:
+        first: Successes and trials of the first sample.
+        second: Successes and trials of the second sample.
+        num_comparisons: Number of intervals that must hold simultaneously (Bonferroni correction).
     """
     one, other = first[0] / first[1], second[0] / second[1]
     (one_low, one_high), (other_low, other_high) = (

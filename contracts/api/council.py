@@ -1,4 +1,4 @@
-"""The council, and its orders as the hub collects their signatures."""
+"""Schemas for the council and its governance actions."""
 
 from typing import Literal
 
@@ -7,11 +7,13 @@ from contracts.digests import Digest
 from contracts.protocol.governance_actions import GovernanceActionFile
 
 GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
-"""Waiting: for signatures. Refused: by the chain; the signatures are still good until the order expires."""
+"""`waiting`: needs more signatures. `refused`: rejected by the chain; the signatures stay valid until the action
+expires.
+"""
 
 
 class CouncilResponse(ResponseModel):
-    """``threshold`` of the members sign an order; the helper may request rounds."""
+    """The council. A governance action needs `threshold` signatures; the `helper` may request rounds."""
 
     members: tuple[AddressText, ...]
     threshold: int
@@ -19,10 +21,10 @@ class CouncilResponse(ResponseModel):
 
 
 class GovernanceActionResponse(ResponseModel):
-    """An order by its digest. ``signed`` are those whose signatures count now.
+    """A governance action, identified by its EIP-712 digest.
 
-    ``task`` is the task that it is about, or that it created. ``intent`` is its call in the outbox, and
-    ``error`` says why the chain refused that.
+    `signed` lists the members whose signatures currently count. `task` is the task that the action concerns
+    or created. `intent` is its entry in the outbox, and `error` is the reason if the chain rejected it.
     """
 
     action: Digest

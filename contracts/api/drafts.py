@@ -1,4 +1,4 @@
-"""A task as an admin drafts it in a form, and the base models that there are to choose from."""
+"""Schemas for drafting a task from a task template, as the dashboard's form does."""
 
 from typing import Annotated, Any, Literal
 
@@ -9,7 +9,7 @@ from contracts.digests import Digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 
 SimpleRule = Literal["mean", "coordinate_median", "trimmed_mean"]
-"""The rules that a form can name without parameters; the trimmed mean drops one value at each end."""
+"""Aggregation rules that need no parameters. The trimmed mean drops one value at each end."""
 
 DraftProblemCode = Literal[
     "missing",
@@ -27,9 +27,10 @@ DraftProblemCode = Literal[
 
 
 class TaskTemplateResponse(ResponseModel):
-    """A base model with an adapter's layout and a first adapter; ``task_template`` is its template's spec digest.
+    """A base model, adapter configuration and initial adapter from which tasks can be drafted.
 
-    From ``max_tokens`` on, the fields are what a draft takes where it says nothing.
+    `task_template` is the digest of the template's spec, and `template` the kind of chat template.
+    `max_tokens` and the fields after it are the defaults for drafts.
     """
 
     task_template: Digest
@@ -54,12 +55,13 @@ def _default(term: str) -> Any:
 
 
 class TaskDraft(BaseModel):
-    """A task in the order of a form's steps. Its bounds are those of the spec and of the terms.
+    """The input from which the hub builds a task's spec and terms, in the order of the form's steps.
 
-    ``task_template`` is one of the task_templates, or the spec digest of a task on chain. With ``start_from``, a model of
-    the same layout is the first adapter. ``prompt``, ``labels`` and ``label_words`` are for choices, ``strata``
-    for chat. Where ``max_tokens``, ``steps``, ``batch_size``, ``learning_rate`` or ``rule`` is null, it
-    is the task_template's. ``requested_nodes`` are the nodes that the pages ask, all if it is empty; it is not on chain.
+    `task_template` is a template's digest, or the spec digest of an existing task. `start_from` names a model
+    with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
+    tasks, and `strata` to `chat` tasks. `max_tokens`, `steps`, `batch_size`, `learning_rate` and `rule`
+    default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
+    (all, if empty); the list is not stored on chain.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -103,9 +105,10 @@ class TaskDraft(BaseModel):
 
 
 class DraftProblem(ResponseModel):
-    """What is wrong with a field of a draft; ``detail`` says it in English.
+    """A validation error in one field of a draft.
 
-    ``limit`` is the bound that was broken, where there is one: of a text or a list, its length.
+    `detail` is an English message. `limit` is the limit that was violated, if any; for strings and lists it
+    is a length.
     """
 
     field: str
@@ -115,14 +118,14 @@ class DraftProblem(ResponseModel):
 
 
 class ExamplePart(ResponseModel):
-    """A text of the made-up record, and whether the model learns it or only reads it."""
+    """A segment of the task's synthetic example. `is_target` is true if it counts towards the loss."""
 
     text: str
     is_target: bool
 
 
 class DraftPreview(ResponseModel):
-    """What a draft gives, as far as it can be made, and its first fault in the order of its fields."""
+    """The spec and terms that could be built from a draft, and its first invalid field, if any."""
 
     fault: DraftProblem | None = None
     spec: dict[str, Any] | None = None

@@ -1,4 +1,4 @@
-"""Networks on their way into the consortium."""
+"""Schemas for inviting and enrolling networks."""
 
 from typing import Literal
 
@@ -10,7 +10,7 @@ EnrolmentStatus = Literal["pending", "approved", "refused", "ended"]
 
 
 class InviteResponse(ResponseModel):
-    """An invite. ``secret`` is shown here and never again; it goes to the network by a private way."""
+    """A new invite. `secret` is shown only once; send it to the network over a private channel."""
 
     id: int
     network: Name
@@ -20,7 +20,7 @@ class InviteResponse(ResponseModel):
 
 
 class EnrolmentResponse(ResponseModel):
-    """An enrolment: the statement as it was signed, and what became of it."""
+    """A network's signed enrolment statement and its status."""
 
     id: int
     group: int
@@ -33,7 +33,7 @@ class EnrolmentResponse(ResponseModel):
 
 
 class EnrolmentDecisionResponse(ResponseModel):
-    """The enrolment, and the order that the council is to sign; null if the chain has it so already."""
+    """An enrolment and the governance action to sign. `action` is null if the chain needs no change."""
 
     enrolment: EnrolmentResponse
     action: Digest | None

@@ -1,4 +1,4 @@
-"""What happens, and the webhooks that are told of it."""
+"""Schemas for server-sent events and webhooks."""
 
 from enum import StrEnum
 
@@ -6,7 +6,7 @@ from contracts.api.base import ResponseModel
 
 
 class EventResponse(ResponseModel):
-    """The data of one server-sent event; its id and kind are the event's own."""
+    """The data of one server-sent event."""
 
     kind: str
     task: int | None
@@ -17,7 +17,7 @@ class EventResponse(ResponseModel):
 
 
 class WebhookResponse(ResponseModel):
-    """A receiver."""
+    """A webhook subscription."""
 
     id: int
     url: str
@@ -26,13 +26,13 @@ class WebhookResponse(ResponseModel):
 
 
 class WebhookSecretResponse(WebhookResponse):
-    """A new receiver with its secret, which is never shown again."""
+    """A new webhook subscription with its signing secret, which is shown only once."""
 
     secret: str
 
 
 class DeliveryStatus(StrEnum):
-    """Where a delivery stands."""
+    """Status of a webhook delivery. `dead` means that all retries failed."""
 
     PENDING = "pending"
     DELIVERED = "delivered"
@@ -40,7 +40,7 @@ class DeliveryStatus(StrEnum):
 
 
 class DeliveryResponse(ResponseModel):
-    """One event for one receiver; ``response_status`` is the status of its last answer."""
+    """The delivery of one event to one webhook. `response_status` is the last attempt's HTTP status."""
 
     id: int
     message_id: str

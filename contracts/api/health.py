@@ -1,16 +1,16 @@
-"""Whether the hub is alive, and whether it can work."""
+"""Schemas for the liveness and readiness probes."""
 
 from contracts.api.base import ResponseModel
 
 
 class HealthResponse(ResponseModel):
-    """The process is alive."""
+    """Result of the liveness probe."""
 
     status: str
 
 
 class ReadyResponse(ResponseModel):
-    """What stands in the way of work; empty when nothing does. Work goes on in spite of ``warnings``."""
+    """Result of the readiness probe. `not_ready` is empty if the hub is ready; `warnings` do not block it."""
 
     not_ready: tuple[str, ...]
     warnings: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""Who may ask: tokens, sessions, and the ways to get one."""
+"""Schemas for authentication: API tokens, sessions, passkeys and users."""
 
 from typing import Literal
 
@@ -7,11 +7,11 @@ from pydantic import Field
 from contracts.api.base import ResponseModel
 
 Role = Literal["admin", "operator", "auditor", "coordinator"]
-"""The consortium's admin; the operator of one network; an auditor, who reads; the coordinator of rounds."""
+"""The consortium's admin, one network's operator, a read-only auditor, or the round coordinator."""
 
 
 class TokenResponse(ResponseModel):
-    """A token, without its secret."""
+    """An API token, without its secret."""
 
     token: int
     name: str
@@ -24,13 +24,13 @@ class TokenResponse(ResponseModel):
 
 
 class TokenSecretResponse(TokenResponse):
-    """A token with its secret, which is never shown again."""
+    """A new API token with its secret, which is shown only once."""
 
     secret: str = Field(repr=False)
 
 
 class ChallengeResponse(ResponseModel):
-    """What to sign as a personal message (EIP-191); ``text`` is made of the other fields."""
+    """A sign-in challenge. Sign `text`, which is built from the other fields, as an EIP-191 message."""
 
     url: str
     node: str
@@ -44,14 +44,14 @@ class ChallengeResponse(ResponseModel):
 
 
 class TicketResponse(ResponseModel):
-    """A sign-in link, without the hub's own address: it works once, and so long."""
+    """A single-use sign-in link. `url` is relative to the hub, and expires after `ttl_s` seconds."""
 
     url: str
     ttl_s: int
 
 
 class SessionResponse(ResponseModel):
-    """A browser that is signed in; ``token`` is the one that opened the session, null for people."""
+    """A dashboard session. `token` is the API token that opened it, or null if a user signed in."""
 
     session: int
     name: str
@@ -62,7 +62,7 @@ class SessionResponse(ResponseModel):
 
 
 class PasskeyResponse(ResponseModel):
-    """A passkey, by the name that its owner gave it."""
+    """A passkey, with the name that its owner gave it."""
 
     passkey: int
     name: str
@@ -71,7 +71,7 @@ class PasskeyResponse(ResponseModel):
 
 
 class PersonResponse(ResponseModel):
-    """Somebody who comes by a passkey, or has come by the identity provider; ``seen_unix_s`` says when."""
+    """A dashboard user, who signs in by passkey or single sign-on. `seen_unix_s` is the last sign-in."""
 
     person: int
     name: str

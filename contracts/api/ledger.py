@@ -1,4 +1,4 @@
-"""The ledger: the hub's transactions, points and faults."""
+"""Schemas for the hub's transactions, and for points and faults."""
 
 from enum import StrEnum
 from typing import Literal
@@ -9,7 +9,7 @@ FaultName = Literal["silent", "unrevealed", "broken"]
 
 
 class IntentStatus(StrEnum):
-    """Where an intent stands."""
+    """Status of a contract call in the hub's outbox."""
 
     QUEUED = "queued"
     SIGNED = "signed"
@@ -22,10 +22,10 @@ class IntentStatus(StrEnum):
 
 
 class IntentResponse(ResponseModel):
-    """What was recorded for the chain, and where it stands; ``error`` says why it was refused.
+    """A contract call in the hub's outbox. `error` is the reason if it was refused.
 
-    ``final``: its block is so deep that this will not change, or it was refused without any.
-    ``correlation_id`` is that of the request that caused it.
+    `final` is true once its block has enough confirmations, or if it was refused before being mined.
+    `correlation_id` identifies the request that caused it.
     """
 
     intent: int
@@ -43,7 +43,7 @@ class IntentResponse(ResponseModel):
 
 
 class PointsResponse(ResponseModel):
-    """What a node earned or lost for its group in a round; points of a voided round do not count."""
+    """Points that a node earned or lost for its group in a round. Points of voided rounds do not count."""
 
     task: int
     round: int
@@ -54,7 +54,7 @@ class PointsResponse(ResponseModel):
 
 
 class FineResponse(ResponseModel):
-    """What a fault took of a collateral; the council may waive it before ``appeal_until_unix_s``."""
+    """A fine taken from a node's collateral. The council can waive it until `appeal_until_unix_s`."""
 
     amount: Amount
     appeal_until_unix_s: int
@@ -62,7 +62,7 @@ class FineResponse(ResponseModel):
 
 
 class FaultResponse(ResponseModel):
-    """A fault of a node in a round; ``fine`` is null without money, and until the round is booked."""
+    """A node's fault in a round. `fine` is null for tasks without money, and until the round is booked."""
 
     final: bool
     task: int

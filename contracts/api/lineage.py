@@ -1,4 +1,4 @@
-"""Which models follow from a network's update. Pure."""
+"""Model lineage: which models descend from a given round."""
 
 from collections.abc import Mapping, Sequence
 
@@ -8,10 +8,17 @@ from contracts.api.withdrawals import ModelRef
 def find_descendants(
     models: Mapping[int, Sequence[ModelRef]], task: int, round_number: int
 ) -> tuple[ModelRef, tuple[ModelRef, ...]]:
-    """The last model before a task's round, and all that follow from that round, by task and round.
+    """Find every model that depends on the result of a round.
 
-    ``models`` are those of every task, by round, each task's genesis first. A task whose genesis follows
-    from the round does so as a whole.
+    A task whose initial adapter is such a model is affected as a whole, and so on transitively.
+
+    Args:
+        models: Each task's models in round order, starting with its initial adapter.
+        task: The task that the round belongs to.
+        round_number: The first affected round; at least 1.
+
+    Returns:
+        The last unaffected model of `task`, and the affected models, sorted by task and round.
     """
     before = [model for model in models[task] if model.round < round_number]
     found = list(models[task][len(before) :])

@@ -1,4 +1,4 @@
-"""Models: the adapters that final rounds ended with, and what is known of them."""
+"""Schemas for models (the aggregates of final rounds), their evaluations and model cards."""
 
 from typing import Annotated, Literal
 
@@ -19,18 +19,18 @@ CardLimitation = Literal[
     "not_evaluated",
     "no_results_by_stratum",
 ]
-"""What a card does not know; the last three only where that is so."""
+"""Caveats that a model card lists. The last three appear only where they apply."""
 
 
 class ArtifactResponse(ResponseModel):
-    """An artifact; ``complete`` says whether it is stored, or pieces of it are missing."""
+    """An artifact's upload status. `complete` is false while chunks are missing."""
 
     digest: str
     complete: bool
 
 
 class NetworkReportResponse(ResponseModel):
-    """What a network says about the adapter that it trained; nobody else can check these figures."""
+    """A network's own training report. No other party can verify these metrics."""
 
     network: Name
     sites: _Count
@@ -42,7 +42,7 @@ class NetworkReportResponse(ResponseModel):
 
 
 class ReportResponse(ResponseModel):
-    """A proposal's report; ``report`` is null where it is not stored, or is no report."""
+    """The training report of a proposal. `report` is null if it is missing or invalid."""
 
     node: str
     node_name: str | None
@@ -52,7 +52,7 @@ class ReportResponse(ResponseModel):
 
 
 class AccuracyResponse(ResponseModel):
-    """How many records were answered correctly; null where a model writes its answers, and chooses none."""
+    """Accuracy on a set of records. `correct` is null for free-text generation, which has only a loss."""
 
     records: Annotated[int, Field(ge=1)]
     correct: Annotated[int, Field(ge=0)] | None
@@ -60,30 +60,30 @@ class AccuracyResponse(ResponseModel):
     @computed_field  # type: ignore[prop-decorator]
     @property
     def accuracy(self) -> float | None:
-        """The share of correct answers."""
+        """Fraction of correct predictions."""
         return None if self.correct is None else self.correct / self.records
 
     @computed_field  # type: ignore[prop-decorator]
     @property
     def interval_low(self) -> float | None:
-        """The lower end of its 95 % interval (Wilson)."""
+        """Lower limit of the accuracy's 95% Wilson interval."""
         return None if self.correct is None else wilson(self.correct, self.records)[0]
 
     @computed_field  # type: ignore[prop-decorator]
     @property
     def interval_high(self) -> float | None:
-        """The upper end."""
+        """Upper limit of the accuracy's 95% Wilson interval."""
         return None if self.correct is None else wilson(self.correct, self.records)[1]
 
 
 class StratumResponse(AccuracyResponse):
-    """An evaluation's figures of one stratum."""
+    """Accuracy on one stratum of a test set."""
 
     name: str
 
 
 class EvaluationResponse(AccuracyResponse):
-    """An evaluation of the adapter ``digest`` on the test set ``name``; round 0 is the base model."""
+    """Evaluation of the adapter `digest` on the test set `name`. Round 0 is the initial adapter."""
 
     task: int
     round: int
@@ -94,23 +94,23 @@ class EvaluationResponse(AccuracyResponse):
 
 
 class ResultsResponse(EvaluationResponse):
-    """An evaluation with its strata, if it has any."""
+    """An evaluation with its results per stratum."""
 
     strata: tuple[StratumResponse, ...]
 
 
 class NetworkResponse(ResponseModel):
-    """A network, by its node."""
+    """A network, identified by its node's address."""
 
     node: str
     node_name: str | None
 
 
 class ModelResponse(ResponseModel):
-    """The adapter that a final round ended with; its bytes are the artifact of that digest.
+    """The aggregate adapter of a final round. Download it as the artifact `digest`.
 
-    ``is_latest`` while the task's next round would start from it. ``trained_by`` are those whose proposals
-    its round accepted. ``evaluation`` is the one on the most records.
+    `is_latest` is true if the task's next round would start from it. `trained_by` lists the networks whose
+    proposals were accepted in its round. `evaluation` is the one on the largest test set.
     """
 
     digest: str
@@ -125,7 +125,7 @@ class ModelResponse(ResponseModel):
 
 
 class AncestorResponse(ResponseModel):
-    """One step of a lineage; round 0 is the initial adapter. The counts are of its proposals."""
+    """One model in a lineage, with its round's proposal counts. Round 0 is the initial adapter."""
 
     round: int
     digest: str
@@ -134,7 +134,7 @@ class AncestorResponse(ResponseModel):
 
 
 class ContributionResponse(ResponseModel):
-    """An accepted proposal of the rounds that a model went through."""
+    """An accepted proposal in a model's lineage."""
 
     round: int
     node: str
@@ -144,10 +144,10 @@ class ContributionResponse(ResponseModel):
 
 
 class ContributorResponse(NetworkResponse):
-    """What a network added in the final rounds that a model went through.
+    """One network's contribution to a model's lineage.
 
-    ``effect_micronats`` is the sum over its accepted proposals. ``report`` is that of the last of them, in
-    ``last_round``; it is null where it cannot be read.
+    `effect_micronats` is the sum over its accepted proposals. `report` belongs to the last of them, in
+    `last_round`, and is null if it cannot be read.
     """
 
     rounds_proposed: int
@@ -158,10 +158,10 @@ class ContributorResponse(NetworkResponse):
 
 
 class ModelCardResponse(ResponseModel):
-    """What is known of a model: from the chain, the task's spec, and what the networks declared.
+    """A model card, built from the chain, the task spec and the networks' reports.
 
-    ``lineage`` goes from the initial adapter to the model, and ``evaluations`` are of the task up to it.
-    ``results`` are the model's own, on the most records first. ``limits`` says what is not known.
+    `lineage` runs from the initial adapter to this model, and `evaluations` cover the task up to this model.
+    `results` are this model's own evaluations, largest test set first. `limits` lists the caveats.
     """
 
     model: ModelResponse

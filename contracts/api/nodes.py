@@ -1,4 +1,4 @@
-"""Nodes, and what their networks declare."""
+"""Schemas for nodes, and for the policies and site status that their networks report."""
 
 from collections.abc import Sequence
 from typing import Any, Literal, Self
@@ -9,7 +9,7 @@ from contracts.digests import Digest
 
 
 class NodeResponse(ResponseModel):
-    """A node; those of one group share a seat, and their points."""
+    """A node. Nodes in the same group share one seat in each round, and their points."""
 
     final: bool
     node: AddressText
@@ -21,13 +21,13 @@ class NodeResponse(ResponseModel):
 
 
 class SignatureCheckResponse(ResponseModel):
-    """Whether the chain would take it as the signing key's: a key's (ECDSA) or a contract's (ERC-1271)."""
+    """Whether the contracts would accept a signature as the node's (ECDSA or ERC-1271)."""
 
     is_accepted: bool
 
 
 class PolicyResponse(ResponseModel):
-    """A version of a policy; an approval on chain names its ``digest``."""
+    """One version of a network's policy. On-chain task approvals refer to its `digest`."""
 
     node: str
     version: int
@@ -37,7 +37,7 @@ class PolicyResponse(ResponseModel):
 
 
 class SiteResponse(ResponseModel):
-    """A hospital as its network declares it; ``since_unix_s``: since when the hub knows it to be so."""
+    """A hospital's status, as reported by its network. `since_unix_s` is when that status began."""
 
     name: str
     state: SiteState
@@ -48,7 +48,7 @@ class SiteResponse(ResponseModel):
 
 
 class NetworkStatusResponse(ResponseModel):
-    """A network's sites, when its server's certificate ends, and when it last said so; null: never."""
+    """A network's sites and certificate expiry. `last_contact_unix_s` is null if it never reported."""
 
     last_contact_unix_s: int | None
     certificate_expires_unix_s: int | None
@@ -56,7 +56,7 @@ class NetworkStatusResponse(ResponseModel):
 
 
 class SiteEgressResponse(ResponseModel):
-    """What left a hospital, by its own word."""
+    """A hospital's own summary of its data egress."""
 
     site: str
     reported_unix_s: int
@@ -65,10 +65,10 @@ class SiteEgressResponse(ResponseModel):
 
 
 class PrivacySpentResponse(ResponseModel):
-    """What a network's hospitals say of their updates for a task, without their names.
+    """Privacy budget that a network's hospitals report to have spent on a task, without their names.
 
-    It speaks of ``sites_reporting`` of the network's ``sites``. ``epsilon`` and ``delta`` are the largest of
-    any of them, and null unless ``noise`` is ``always``. They do not cover exact figures and scores.
+    It covers `sites_reporting` of the network's `sites`. `epsilon` and `delta` are the maximum over those
+    sites, and are null unless `noise` is `always`. They do not cover exact metrics or vote scores.
     """
 
     node: AddressText
@@ -81,7 +81,13 @@ class PrivacySpentResponse(ResponseModel):
 
     @classmethod
     def of_sites(cls, node: str, sites: int, egress: Sequence[TaskEgress]) -> Self:
-        """From what each site says of the task."""
+        """Combine the egress summaries of a network's sites for one task.
+
+        Args:
+            node: The network's node address.
+            sites: Total number of sites in the network.
+            egress: One entry for each site that reported on the task.
+        """
         trained = [each for each in egress if each.count("update")]
         spent = [each.privacy for each in trained if each.privacy is not None]
         is_bounded = bool(spent) and len(spent) == len(trained)

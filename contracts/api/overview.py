@@ -1,4 +1,4 @@
-"""What waits for a decision, and what is degraded; in codes and figures, for pages in any language."""
+"""Schemas for pending decisions and operational problems, as language-neutral codes."""
 
 from typing import Literal
 
@@ -15,7 +15,7 @@ DecisionKind = Literal[
     "own_fine",
     "own_certificate",
 ]
-"""The last three wait for a network's operator, the others for the admin."""
+"""The last three are decided by a network's operator, the others by the admin."""
 ProblemKind = Literal[
     "chain",
     "endpoint",
@@ -31,11 +31,11 @@ ProblemKind = Literal[
 
 
 class Alert(ResponseModel):
-    """One thing that needs attention.
+    """A pending decision or an operational problem.
 
-    ``number`` is that of the enrolment, withdrawal or webhook; of ``approvals`` the seats that lack, of an
-    ``order`` the signatures, of ``audit`` the row. ``subject`` is a name, or an order's digest. ``detail`` is
-    an problem, an order's kind, or an English sentence of the hub.
+    `number` depends on `kind`: the id of the enrolment, withdrawal or webhook; the missing seats for
+    `approvals`; the missing signatures for `action`; the row for `audit`. `subject` is a name or a governance
+    action's digest. `detail` is a site's problem code, an action's kind, or an English message.
     """
 
     kind: DecisionKind | ProblemKind
@@ -50,7 +50,7 @@ class Alert(ResponseModel):
 
 
 class OverviewResponse(ResponseModel):
-    """As the caller may see it. Of the decisions, what ends first comes first; of the problems, the worst."""
+    """The alerts visible to the caller. Decisions are sorted by deadline, problems by severity."""
 
     decisions: tuple[Alert, ...]
     problems: tuple[Alert, ...]

@@ -1,4 +1,4 @@
-"""What the hub knows for a task's record of processing activities (GDPR, Article 30(1))."""
+"""Schema for a task's record of processing activities (GDPR Article 30(1))."""
 
 from typing import Literal
 
@@ -8,7 +8,7 @@ from contracts.api.tasks import TaskStatus
 
 TransferKind = Literal["adapter", "report", "vote", "attestation"]
 Recipient = Literal["hub", "token_holders", "chain_readers"]
-"""Who runs the hub; whoever has one of its tokens, every network among them; whoever can read the chain."""
+"""The hub's operator; anyone with a hub API token, including every network; anyone who can read the chain."""
 Retention = Literal["named_artifacts_kept", "audit_log_kept", "chain_not_erasable"]
 SecurityMeasure = Literal[
     "records_stay_in_hospitals",
@@ -22,7 +22,7 @@ SecurityMeasure = Literal[
     "tls",
     "single_sign_on",
 ]
-"""The last two where the hub is set up so; the others are how Collegium is built."""
+"""The last two depend on the hub's configuration; the others always apply."""
 MissingField = Literal[
     "controllers",
     "data_protection_officer",
@@ -38,10 +38,10 @@ MissingField = Literal[
 
 
 class ParticipantResponse(NetworkResponse):
-    """A network that approved the task, by its last approval; ``is_approved`` while that stands.
+    """A network that approved the task. `is_approved` is false if it has since revoked its approval.
 
-    ``policy_digest`` is null where none of its hospitals has a policy. ``sites`` and ``records`` are of its
-    newest report, and null without one. ``sent`` counts what left it, by kind.
+    `policy_digest` is null if none of its hospitals has a policy. `sites` and `records` come from its latest
+    report, and are null without one. `sent` counts its outgoing transfers by kind.
     """
 
     is_approved: bool
@@ -54,9 +54,9 @@ class ParticipantResponse(NetworkResponse):
 
 
 class TransferResponse(ResponseModel):
-    """What left the networks, as far as the chain has a message for it.
+    """Data that left the networks, counted from on-chain messages.
 
-    ``size_bytes`` is known of adapters only, by the size that the task's spec gives each.
+    `size_bytes` is given only for adapters, whose size the task spec fixes.
     """
 
     kind: TransferKind
@@ -66,10 +66,10 @@ class TransferResponse(ResponseModel):
 
 
 class ProcessingRecordResponse(ResponseModel):
-    """The facts that the hub has; ``missing_fields`` is what it cannot know, and the controller must add.
+    """The facts that the hub knows. The data controller must supply the `missing_fields`.
 
-    ``members`` are the networks that are admitted now. An artifact that nothing names is removed after
-    ``unnamed_artifact_days``; null for never.
+    `members` are the currently admitted networks. Unreferenced artifacts are deleted after
+    `unnamed_artifact_days` days, or never if it is null.
     """
 
     task: int

@@ -1,4 +1,4 @@
-"""A round, and what nodes handed in for it."""
+"""Schemas for a round and the messages that nodes submitted in it."""
 
 from typing import Annotated, Literal
 
@@ -21,7 +21,7 @@ PhaseByLabel = Annotated[
 
 
 class ProposalResponse(ResponseModel):
-    """An opened proposal; standing and effect are null before the tally."""
+    """An opened proposal. `standing` and `effect_micronats` are null until the votes are tallied."""
 
     node: AddressText
     adapter_digest: Digest
@@ -31,12 +31,12 @@ class ProposalResponse(ResponseModel):
 
     @property
     def accepted(self) -> bool:
-        """Whether it goes into the aggregate."""
+        """Whether the proposal is part of the aggregate."""
         return self.standing == "accepted"
 
 
 class VoteResponse(ResponseModel):
-    """A drawn voter's vote; the scores are in the order of the proposals."""
+    """A drawn voter's vote. Scores are in the same order as the round's proposals."""
 
     node: AddressText
     committed: bool
@@ -45,7 +45,7 @@ class VoteResponse(ResponseModel):
 
 
 class AttestationResponse(ResponseModel):
-    """An attestation in a round."""
+    """A voter's attestation of the aggregate that it computed, with its score."""
 
     node: AddressText
     aggregate_digest: Digest
@@ -53,23 +53,23 @@ class AttestationResponse(ResponseModel):
 
 
 class PhaseResponse(ResponseModel):
-    """When a phase began."""
+    """The start time of a phase."""
 
     phase: PhaseByLabel
     started_unix_s: int
 
 
 class GrantResponse(ResponseModel):
-    """A token with which a drawn node fetches a round's files, and a proposer stores its own."""
+    """A token that lets a drawn node download a round's artifacts and, as a proposer, upload its own."""
 
     secret: str = Field(repr=False)
 
 
 class RoundResponse(ResponseModel):
-    """A round. ``deadline_unix_s`` is 0 where the phase has none.
+    """A round. `deadline_unix_s` is 0 if the current phase has no deadline.
 
-    ``sealed`` are all who proposed, ``proposals`` what was opened of that.
-    ``gas`` is by kind of transaction that the hub sent, ``seconds`` by phase.
+    `sealed` lists all nodes that submitted a sealed proposal, and `proposals` the opened ones. `gas` is the
+    hub's gas use by transaction kind, and `seconds` the duration of each phase.
     """
 
     final: bool
@@ -96,21 +96,21 @@ class RoundResponse(ResponseModel):
 
     @property
     def waiting_for(self) -> tuple[str, ...]:
-        """Who has not yet handed in what the present phase asks for, in the order of the draw."""
+        """Nodes that have not yet submitted their message for the current phase, in draw order."""
         committed = {vote.node for vote in self.votes if vote.committed}
         match self.phase:
             case Phase.TRAINING:
-                asked, came = self.proposers, set(self.sealed)
+                expected, submitted = self.proposers, set(self.sealed)
             case Phase.OPENING:
-                asked = tuple(node for node in self.proposers if node in self.sealed)
-                came = {proposal.node for proposal in self.proposals}
+                expected = tuple(node for node in self.proposers if node in self.sealed)
+                submitted = {proposal.node for proposal in self.proposals}
             case Phase.COMMITTING:
-                asked, came = self.voters, committed
+                expected, submitted = self.voters, committed
             case Phase.REVEALING:
-                asked = tuple(node for node in self.voters if node in committed)
-                came = {vote.node for vote in self.votes if vote.revealed}
+                expected = tuple(node for node in self.voters if node in committed)
+                submitted = {vote.node for vote in self.votes if vote.revealed}
             case Phase.ATTESTING:
-                asked, came = self.voters, {vote.node for vote in self.attestations}
+                expected, submitted = self.voters, {vote.node for vote in self.attestations}
             case _:
                 return ()
-        return tuple(node for node in asked if node not in came)
+        return tuple(node for node in expected if node not in submitted)

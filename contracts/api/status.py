@@ -1,6 +1,6 @@
-"""What hospitals and networks say of themselves: the words that site, node and hub share.
+"""Status reports that travel from a site through its node to the hub.
 
-Codes and figures only, and all of it bounded: each of the three may be hostile to the next.
+They contain only codes and numbers, all with limits, because no party trusts the one before it.
 """
 
 from typing import Annotated, Literal, Self
@@ -13,9 +13,9 @@ from contracts.digests import Digest
 MAX_SITES = 100
 MAX_SUMMARY_TASKS = 50
 HEARTBEATS_FILE = "sites.json"
-"""Among the results of an inner job: the ``SiteHeartbeat`` of those that answered."""
+"""Output file of an inner job, with a `SiteHeartbeat` for each site that replied."""
 STATUS_FILE = "status.json"
-"""The result of the inner tier's command ``status``: a ``NetworkStatus``."""
+"""Output file of the inner tier's `status` command, with a `NetworkStatus`."""
 
 SiteProblem = Literal[
     "not_connected",
@@ -26,12 +26,12 @@ SiteProblem = Literal[
     "failed",
     "certificate_expiring",
 ]
-"""``server_unreachable``: the network's server does not answer its node, so that no site can be reached."""
+"""`server_unreachable`: the node cannot reach its NVFlare server, and therefore none of its sites."""
 SiteState = Literal["ready", "paused", "unavailable"]
 EgressKind = Literal["update", "metrics", "scores", "refusal", "failure"]
 
 UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
-"""Unix seconds that a calendar can show."""
+"""A Unix time small enough to be formatted as a date."""
 Epsilon = Annotated[float, Field(strict=True, ge=0, le=1e7)]
 Delta = Annotated[float, Field(strict=True, gt=0, lt=1, examples=[1e-6])]
 
@@ -41,7 +41,7 @@ class _StatusModel(BaseModel):
 
 
 class EgressTotals(_StatusModel):
-    """All of one kind that left a hospital for a task; ``with_noise`` counts those that had noise added."""
+    """Totals of one kind of egress event for a task. `with_noise` counts events with added noise."""
 
     kind: EgressKind
     count: Annotated[NonNegativeInt, Field(ge=1)]
@@ -51,32 +51,32 @@ class EgressTotals(_StatusModel):
 
 
 class Privacy(_StatusModel):
-    """Differential privacy of some updates together; the unit is all records of a hospital."""
+    """An (epsilon, delta) differential privacy guarantee. The protected unit is a hospital's whole data set."""
 
     epsilon: Epsilon
     delta: Delta
 
 
 class PrivacyBudget(Privacy):
-    """What the updates of the last 365 days have spent, in all tasks, and what they may."""
+    """Privacy budget spent on all tasks in the last 365 days, and its limit."""
 
     max_epsilon: Epsilon
 
 
 class TaskEgress(_StatusModel):
-    """What left a hospital for a task spec; ``privacy`` is null unless there are updates, all with noise."""
+    """A hospital's data egress for one task. `privacy` is set only if all of its updates had noise."""
 
     spec_digest: Digest
     totals: Annotated[tuple[EgressTotals, ...], Field(max_length=5)]
     privacy: Privacy | None
 
     def count(self, *kinds: EgressKind) -> int:
-        """How many of these kinds left."""
+        """Return the number of egress events of the given kinds."""
         return sum(each.count for each in self.totals if each.kind in kinds)
 
 
 class EgressSummary(_StatusModel):
-    """A hospital's egress log in short: its newest tasks, newest first, and its budget if it has one."""
+    """Summary of a hospital's egress log: its latest tasks, newest first, and its privacy budget."""
 
     tasks: Annotated[tuple[TaskEgress, ...], Field(max_length=MAX_SUMMARY_TASKS)]
     budget: PrivacyBudget | None
@@ -89,7 +89,10 @@ class EgressSummary(_StatusModel):
 
 
 class SiteHeartbeat(_StatusModel):
-    """What a site's answers in an inner job tell of it. ``keeps_summary``: its last one still holds."""
+    """A site's status, taken from its replies in an inner job.
+
+    `keeps_summary` is true if the site's previous egress summary is still current.
+    """
 
     name: Name
     problem: SiteProblem | None = None
@@ -98,7 +101,7 @@ class SiteHeartbeat(_StatusModel):
     keeps_summary: StrictBool = True
 
     def merge(self, earlier: "SiteHeartbeat | None") -> "SiteHeartbeat":
-        """These news, with what they leave unsaid taken from earlier ones."""
+        """Return this heartbeat, with omitted fields filled in from an earlier one."""
         if earlier is None:
             return self
         kept = {"summary": earlier.summary, "keeps_summary": earlier.keeps_summary}
@@ -115,7 +118,7 @@ HEARTBEATS: TypeAdapter[tuple[SiteHeartbeat, ...]] = TypeAdapter(
 
 
 class SiteStatus(_StatusModel):
-    """A hospital of a network. Without ``shares_summary`` the hub forgets the summary that it has of it."""
+    """A hospital's status. If `shares_summary` is false, the hub deletes its stored egress summary."""
 
     name: Name
     problem: SiteProblem | None = None
@@ -124,7 +127,7 @@ class SiteStatus(_StatusModel):
 
 
 class NetworkStatus(_StatusModel):
-    """All sites of a network, and when the first certificate of its server, node and authority ends."""
+    """The status of all sites, and the earliest expiry among the server, node and CA certificates."""
 
     sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_expires_unix_s: UnixSeconds | None = None
@@ -137,7 +140,7 @@ class NetworkStatus(_StatusModel):
 
 
 def derive_site_state(problem: SiteProblem | None) -> SiteState:
-    """Whether a site with that problem can work."""
+    """Map a site's problem, if any, to whether the site can work."""
     if problem is None or problem == "certificate_expiring":
         return "ready"
     return "paused" if problem == "stopped" else "unavailable"

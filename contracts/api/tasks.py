@@ -1,4 +1,4 @@
-"""Tasks, their points and money, and who approved them."""
+"""Schemas for tasks, their approvals, points and money."""
 
 from typing import Literal
 
@@ -7,11 +7,11 @@ from contracts.digests import Digest
 from contracts.protocol.terms import Terms
 
 TaskStatus = Literal["active", "paused", "ending", "cancelled", "finished"]
-"""Ending: cancelled, and its last round is still open."""
+"""`ending`: cancelled, but the last round is still open."""
 
 
 class TreasuryResponse(ResponseModel):
-    """A task's money: ``collateral`` is what is held by node, ``claimed`` what was paid by group."""
+    """A task's money. `collateral` is the amount held per node, and `claimed` the amount paid per group."""
 
     funded: Amount
     refunded: Amount
@@ -21,10 +21,10 @@ class TreasuryResponse(ResponseModel):
 
 
 class TaskResponse(ResponseModel):
-    """A task. ``points`` are the balances by group; ``treasury`` is null without money.
+    """A task. `points` holds each group's balance. `treasury` is null for tasks without money.
 
-    Played rounds are the final and the rejected ones: the task ends when they are ``terms.rounds``.
-    ``requested_nodes`` are the nodes that the hub's pages ask, all if it is empty; any admitted node can approve.
+    Final and rejected rounds count as played; the task ends after `terms.rounds` of them. `requested_nodes`
+    are the nodes that the dashboard asks for approval (all, if empty), but any admitted node can approve.
     """
 
     final: bool
@@ -48,7 +48,7 @@ class TaskResponse(ResponseModel):
 
 
 class ApprovalResponse(ResponseModel):
-    """A node's approval of a task, as it is on chain."""
+    """A node's on-chain approval of a task."""
 
     node: str
     name: str | None

@@ -1,4 +1,4 @@
-"""Withdrawals of consent: which models follow from withdrawn records, and what was done about them."""
+"""Schemas for withdrawals of patient consent, the affected models, and the remedy."""
 
 from typing import Literal
 
@@ -9,7 +9,7 @@ Remedy = Literal["continued", "retrained", "kept"]
 
 
 class ModelRef(ResponseModel):
-    """A model, and the round that ended with it; round 0 is the task's genesis."""
+    """A model and the round that produced it. Round 0 is the task's initial adapter."""
 
     task: int
     round: int
@@ -17,13 +17,13 @@ class ModelRef(ResponseModel):
 
 
 class WithdrawalResponse(ResponseModel):
-    """A network's word that records were withdrawn which it trained on from ``first_round`` on.
+    """A network's report that consent was withdrawn for records it has used since `first_round`.
 
-    ``models`` follow from them as the chain is now, by task and round. ``last_model_before`` is null where
-    none does. ``remedy`` is null until an admin has recorded one.
+    `models` are the currently affected models, by task and round. `last_model_before` is the last unaffected
+    one, or null if no model is affected. `remedy` is null until an admin records one.
 
-    ``published_rounds`` are the rounds of the task, from ``first_round`` on, in which a proposal of this
-    network was opened. Those adapters stay public whether or not they were accepted.
+    `published_rounds` are the rounds since `first_round` in which a proposal of this network was opened.
+    Those adapters remain public, whether or not they were accepted.
     """
 
     id: int

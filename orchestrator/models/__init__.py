@@ -1,1 +1,1 @@
-"""What final rounds ended with: lineage, cards and evaluations."""
+"""The model registry: aggregates of final rounds, with lineage, evaluations and model cards."""

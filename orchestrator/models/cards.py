@@ -1,14 +1,14 @@
-"""A model's card as a document for people (Markdown)."""
+"""Markdown rendering of model cards."""
 
 from collections.abc import Iterable
 
 from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
 
 LIMITS: dict[CardLimitation, str] = {
-    "reports_unchecked": "The figures of a report are the network's own word; no other party can check them.",
-    "evaluated_by_admin": "An evaluation is the admin's measurement on the test set that it names.",
-    "no_clinical_validation": "Scores say what a proposal adds on the voters' own records, not how the model "
-    "does in care.",
+    "reports_unchecked": "Training metrics are self-reported by each network and cannot be verified.",
+    "evaluated_by_admin": "Evaluations were run by the consortium's admin on the named test sets.",
+    "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
+    "clinical validation.",
     "privacy_not_stated": "This card does not say how much privacy was spent.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
     "not_evaluated": "No evaluation of this model is recorded.",
@@ -18,7 +18,7 @@ _ACCURACY = ("accuracy", "95 % interval", "records")
 
 
 def render_markdown(card: ModelCardResponse) -> str:
-    """The card."""
+    """Render a model card as a Markdown document."""
     model = card.model
     facts = (
         ("base model", f"{card.base_model}, {card.base_model_digest}"),
@@ -61,7 +61,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("round", "network", "adapter", "effect (micronats)"), contributions),
         "## What each network added",
         _table(("network", "rounds proposed", "rounds accepted", "sum of effects (micronats)"), networks),
-        "## Data, as the networks last declared it",
+        "## Data, as last reported by the networks",
         _table(("network", "hospitals", "training records", "first loss (nats)", "last loss (nats)"), data),
         "## Evaluations",
         _table(("round", "test set", *_ACCURACY, "loss (nats)"), evaluations),
@@ -85,7 +85,7 @@ def _table(head: tuple[str, ...], rows: Iterable[Iterable[object]]) -> str:
 
 
 def _row(cells: Iterable[object]) -> str:
-    # Some of it was typed by people: it shall not become another cell or line.
+    # Cells may contain user input, which must not start another cell or row.
     return "| " + " | ".join(str(cell).replace("|", "\\|").replace("\n", " ") for cell in cells) + " |"
 
 

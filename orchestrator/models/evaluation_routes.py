@@ -1,4 +1,4 @@
-"""Evaluations of adapters on test sets."""
+"""REST endpoints for evaluations of adapters on test sets."""
 
 from http import HTTPStatus
 from typing import Annotated, Self
@@ -22,13 +22,13 @@ from orchestrator.web.services import ServicesOfApp
 router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=AuthenticatedRoute)
 
 MAX_STRATA = 1000
-"""As many as a task's spec may have."""
+"""The same limit as in a task spec."""
 
 _Records = Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
 
 
 class StratumRequest(Body):
-    """How an adapter did on the records of one stratum."""
+    """An adapter's result on one stratum of the test set."""
 
     name: Annotated[str, Field(min_length=1, max_length=200), WithoutNull]
     records: _Records
@@ -36,10 +36,10 @@ class StratumRequest(Body):
 
 
 class EvaluationRequest(Body):
-    """How the adapter ``digest`` did on the test set ``name``. The hub computes accuracy and intervals.
+    """Result of the adapter `digest` on the test set `name`. The hub computes accuracy and intervals.
 
-    Without ``correct`` there is only a loss. ``strata`` add up to the whole. ``test_set_digest``, the SHA-256
-    of the test set's file, tells test sets apart better than their names do.
+    Omit `correct` to record only a loss. The counts in `strata` must add up to the totals. `test_set_digest`
+    is the SHA-256 of the test file, and identifies a test set more reliably than its name.
     """
 
     name: Name
@@ -54,12 +54,12 @@ class EvaluationRequest(Body):
     def _consistent(self) -> Self:
         strata = self.strata
         if (self.correct or 0) > self.records or any(each.correct > each.records for each in strata):
-            raise ValueError("more correct answers than records")
+            raise ValueError("correct must not exceed records")
         if len({each.name for each in strata}) < len(strata):
-            raise ValueError("each stratum appears once")
+            raise ValueError("each stratum may appear only once")
         sums = sum(each.records for each in strata), sum(each.correct for each in strata)
         if strata and sums != (self.records, self.correct):
-            raise ValueError("the strata's records and correct answers do not add up to those of the whole")
+            raise ValueError("records and correct of the strata must add up to the totals")
         return self
 
 
@@ -71,7 +71,7 @@ def record_evaluation(
     services: ServicesOfApp,
     _: Caller,
 ) -> ResultsResponse:
-    """Keep an evaluation, in place of an earlier one of the same name."""
+    """Record an evaluation, replacing an earlier one with the same name."""
     record = services[EvaluationService].record(
         EvaluationRecord(task, round_number, **request.model_dump(mode="json"))
     )
@@ -82,7 +82,7 @@ def record_evaluation(
 def list_task_evaluations(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[EvaluationResponse]:
-    """A task's evaluations, by round and name; their strata are in a model's card."""
+    """List a task's evaluations by round and name. Results per stratum are in the model card."""
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.database.read() as unit:
         found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)

@@ -1,4 +1,4 @@
-"""Evaluations of adapters on test sets, as the admin measured them; round 0 is the base model."""
+"""Storage of the evaluations that the admin runs. Round 0 is the initial adapter."""
 
 from dataclasses import dataclass
 
@@ -16,17 +16,17 @@ MAX_EVALUATIONS_PER_ROUND = 100
 
 @dataclass(frozen=True)
 class EvaluationService:
-    """Records evaluations."""
+    """Records evaluations and publishes an event for each."""
 
     database: Database
     clock: Clock
 
     def record(self, record: EvaluationRecord) -> EvaluationRecord:
-        """Keep an evaluation, in place of an earlier one of the same name.
+        """Store an evaluation, replacing an earlier one with the same name.
 
         Raises:
-            NotFound: the chain has no such task or round.
-            Conflict: the round has as many evaluations of other names as it may.
+            NotFound: The task or round does not exist.
+            Conflict: The round already has the maximum number of evaluations.
         """
         with self.database.write() as unit:
             require_task(unit, record.task)

@@ -1,4 +1,4 @@
-"""Evaluations in their table."""
+"""Database queries for evaluations."""
 
 from collections.abc import Collection, Sequence
 from typing import Any
@@ -19,22 +19,28 @@ MAX_RESULTS = 20
 
 
 class EvaluationRepository(Repository):
-    """Evaluations on test sets."""
+    """Reads evaluations of adapters on test sets."""
 
     def list_for_task(
         self, task: int, after: Key | None = None, limit: int | None = None
     ) -> list[EvaluationRecord]:
-        """A task's evaluations by round and name: all, or some after such a pair."""
+        """Return a task's evaluations, sorted by round and name.
+
+        Args:
+            task: Task number.
+            after: Pagination key `(round, name)` to start after.
+            limit: Maximum number of rows; all if None.
+        """
         order = EvaluationRecord.round, by_bytes(self._session, EvaluationRecord.name)
         query = select(EvaluationRecord).filter_by(task=task).where(tuple_(*order) > (after or (-1, "")))
         return list(self._session.scalars(query.order_by(*order).limit(limit)))
 
     def list_for_round(self, task: int, round_number: int) -> list[EvaluationRecord]:
-        """A round's evaluations, in no order."""
+        """Return a round's evaluations, unsorted."""
         return list(self._session.scalars(select(EvaluationRecord).filter_by(task=task, round=round_number)))
 
     def largest_by_digest(self, digests: Collection[str]) -> dict[str, EvaluationResponse]:
-        """Of some adapters, the evaluation on the most records; by digest."""
+        """Return each adapter's evaluation on its largest test set, keyed by adapter digest."""
         found = self._session.scalars(self._largest_first(digests)).all()
         largest = {each.digest: each for each in reversed(found)}
         return {digest: EvaluationResponse.model_validate(each) for digest, each in largest.items()}
@@ -42,9 +48,13 @@ class EvaluationRepository(Repository):
     def curves(
         self, tasks: Sequence[TaskResponse], *, first_and_last_only: bool = False
     ) -> dict[int, dict[int, EvaluationResponse]]:
-        """By task and round, how a task's own models did on the test set of the newest with an accuracy.
+        """Return each task's learning curve, keyed by task and round, in one query.
 
-        With ``first_and_last_only``, that one and the first adapter. One statement.
+        A curve uses the test set of the task's newest evaluation that has an accuracy.
+
+        Args:
+            tasks: The tasks to load curves for.
+            first_and_last_only: Return only the initial adapter's point and the newest one.
         """
         record, found = EvaluationRecord, {task.task: list[EvaluationRecord]() for task in tasks}
         is_model = select(LABELS.c.key).filter_by(label=Label.MODEL, value=record.digest).exists()
@@ -77,7 +87,7 @@ class EvaluationRepository(Repository):
         }
 
     def list_results(self, digest: str) -> tuple[ResultsResponse, ...]:
-        """An adapter's evaluations on the most records, with their strata."""
+        """Return an adapter's evaluations with their strata, largest test set first."""
         query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MAX_RESULTS)
         return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
 
@@ -87,7 +97,7 @@ class EvaluationRepository(Repository):
         return query.order_by(record.records.desc(), name, record.task, record.round)
 
     def references_digest(self, digest: str) -> bool:
-        """Whether an evaluation is of that adapter."""
+        """Return whether any evaluation refers to this adapter."""
         query = select(EvaluationRecord.task).where(EvaluationRecord.digest == digest).limit(1)
         return self._session.scalar(query) is not None
 

@@ -1,4 +1,4 @@
-"""Models: the adapters that final rounds ended with, their lineage, and a card for each."""
+"""REST endpoints for models, model cards and comparisons."""
 
 from typing import Annotated
 
@@ -27,7 +27,7 @@ Compared = Annotated[Digest, Query(description="an adapter's digest; an initial 
 def list_models(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, task: Task = None
 ) -> ListPage[ModelResponse]:
-    """The models of final rounds, newest first; their bytes are artifacts."""
+    """List the models of final rounds, newest first. Download a model as an artifact, by its digest."""
     listing = Listing(f"models of {task}", (int, int))
     with services.database.read() as unit:
         return listing.answer(list_newest_models(unit, task, paging.after(listing), paging.limit))
@@ -35,14 +35,14 @@ def list_models(
 
 @router.get("/compare")
 def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonResponse:
-    """The results of b less those of a, overall and by stratum, and whether that is more than chance."""
+    """Compare model b with model a, overall and per stratum, with confidence intervals."""
     with services.database.read() as unit:
         return compare_models(unit, a, b)
 
 
 @router.get("/{digest}", responses={422: {}})
 def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardResponse:
-    """One model, with all that is known of it: base model, lineage, what each network added, results."""
+    """Get a model's card: base model, lineage, each network's contribution, and evaluation results."""
     return services[ModelService].card(digest)
 
 
@@ -52,5 +52,5 @@ def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelC
     responses={200: {"content": {_MARKDOWN: {"schema": {"type": "string"}, "example": "# Model 0x9f86…"}}}},
 )
 def get_model_card(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> PlainTextResponse:
-    """The same as a document for people (Markdown)."""
+    """Get a model's card as a Markdown document."""
     return PlainTextResponse(render_markdown(services[ModelService].card(digest)), media_type=_MARKDOWN)

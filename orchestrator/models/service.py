@@ -1,4 +1,4 @@
-"""The registry of models: adapters of final rounds, their lineage, and a card for each."""
+"""Builds model lists, model cards and comparisons from the chain projection."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
@@ -34,13 +34,13 @@ from orchestrator.rounds.reports import read_report
 
 @dataclass(frozen=True)
 class ModelService:
-    """Reads models; a model is known by its digest."""
+    """Reads models, which are identified by their adapter's digest."""
 
     database: Database
     artifacts: ArtifactStore
 
     def card(self, digest: str) -> ModelCardResponse:
-        """As ``build_model_card``."""
+        """Return a model's card. See `build_model_card`."""
         with self.database.read() as unit:
             return build_model_card(unit, self.artifacts, digest)
 
@@ -48,13 +48,24 @@ class ModelService:
 def list_newest_models(
     unit: UnitOfWork, task: int | None, after: Key | None, limit: int
 ) -> Page[ModelResponse]:
-    """The models of all tasks or of one, newest first; a page's key is (task, round)."""
+    """Return one page of models, newest first.
+
+    Args:
+        unit: Database transaction.
+        task: Restrict the list to this task; all tasks if None.
+        after: Pagination key `(task, round)` to start after.
+        limit: Page size.
+    """
     found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
     return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
 def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
-    """Some models, oldest first; a statement for each. Raises NotFound."""
+    """Return the models with these digests, oldest first. Runs one query per digest.
+
+    Raises:
+        NotFound: A digest is not the result of a final round.
+    """
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
     )
@@ -62,13 +73,29 @@ def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelRespons
 
 
 def compare_models(unit: UnitOfWork, a: str, b: str) -> ComparisonResponse:
-    """The results of two adapters, on the largest test set that they share."""
+    """Compare two adapters on the largest test set that both were evaluated on.
+
+    Args:
+        unit: Database transaction.
+        a: Digest of the baseline adapter.
+        b: Digest of the adapter to compare with it.
+    """
     evaluations = unit[EvaluationRepository]
     return ComparisonResponse.between(evaluations.list_results(a), evaluations.list_results(b))
 
 
 def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) -> ModelCardResponse:
-    """A model's card; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
+    """Build the card of a model from the chain, its task spec and the networks' reports.
+
+    Args:
+        unit: Database transaction.
+        artifacts: Store that holds the spec and the reports; one report per network is read.
+        digest: The model's adapter digest.
+
+    Raises:
+        NotFound: No final round produced this model.
+        UnprocessableError: The task spec is not stored.
+    """
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]
     state = _final_round(unit, digest)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()

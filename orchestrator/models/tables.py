@@ -1,4 +1,4 @@
-"""The table of evaluations."""
+"""Database table for evaluations."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from orchestrator.database.base import DigestText, Record
 
 
 class EvaluationRecord(Record):
-    """How one adapter did on a test set; round 0 is the initial adapter, the base model."""
+    """One adapter's result on a test set. Round 0 is the initial adapter."""
 
     __tablename__ = "evaluations"
 
@@ -21,6 +21,6 @@ class EvaluationRecord(Record):
     correct: Mapped[int | None]
     loss_nats: Mapped[float] = mapped_column(Float)
     test_set_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
-    # Not read for lists: there may be a thousand.
+    # Deferred, because lists do not need it and it can have a thousand entries.
     strata: Mapped[list[dict[str, Any]]] = mapped_column(JSON, deferred=True, default_factory=list)
-    """Each one's ``name``, ``records`` and ``correct``."""
+    """`name`, `records` and `correct` of each stratum."""

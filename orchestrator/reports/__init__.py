@@ -1,0 +1,1 @@
+"""Read-only reports across the hub's data: the overview with its alerts, and compliance reports."""

@@ -1,4 +1,4 @@
-"""What the hub has noted of task specs; one statement for each question."""
+"""Database queries for task spec metadata and task templates."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -17,7 +17,7 @@ _SAME_SPEC = SpecMetadata.spec_digest == NameRow.subject
 
 @dataclass(frozen=True)
 class TaskSummary:
-    """What people know a task by. ``requested_nodes`` are the nodes that the pages ask: all, if it is empty."""
+    """A task's name and purpose, and the nodes asked to approve it (all, if empty)."""
 
     name: str | None = None
     purpose: str | None = None
@@ -25,10 +25,10 @@ class TaskSummary:
 
 
 class SpecRepository(Repository):
-    """Headings of tasks, and task_templates."""
+    """Reads and writes the metadata of task specs."""
 
     def summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        """A heading for each digest; an empty one for a task that was made past the hub."""
+        """Return a summary for each spec digest; an empty one for tasks created without the hub."""
         columns = select(NameRow.subject, NameRow.name, SpecMetadata.purpose, SpecMetadata.requested_nodes)
         query = columns.outerjoin(SpecMetadata, _SAME_SPEC).where(NameRow.subject.in_(spec_digests))
         return dict.fromkeys(spec_digests, TaskSummary()) | {
@@ -37,30 +37,30 @@ class SpecRepository(Repository):
         }
 
     def names(self) -> dict[str, str]:
-        """The name of every task that was ever drafted here, by its spec's digest."""
+        """Return the names of all tasks ever drafted at this hub, keyed by spec digest."""
         return {row.subject: row.name for row in self._session.scalars(select(NameRow).where(_OF_A_TASK))}
 
     def unindexed(self, limit: int) -> list[str]:
-        """The digests of specs that have a name and no note."""
+        """Return up to `limit` digests of specs that have a name but no metadata row yet."""
         query = select(NameRow.subject).outerjoin(SpecMetadata, _SAME_SPEC)
         return list(
             self._session.scalars(query.where(_OF_A_TASK, SpecMetadata.spec_digest.is_(None)).limit(limit))
         )
 
     def upsert(self, spec_digest: str, purpose: str | None) -> SpecMetadata:
-        """A spec's note, made if there is none."""
+        """Set a spec's purpose and return its metadata row, creating the row if needed."""
         note = self._session.get(SpecMetadata, spec_digest) or SpecMetadata(spec_digest)
         note.purpose = purpose
         self._session.add(note)
         return note
 
     def sources(self) -> dict[str, str]:
-        """By spec digest, the model that its first adapter was cut from, where that has other bytes."""
+        """Map spec digests to the model that their initial adapter was extracted from, if it differs."""
         query = select(SpecMetadata.spec_digest, SpecMetadata.source_digest)
         return {spec: source for spec, source in self._session.execute(query) if source is not None}
 
     def task_templates(self) -> list[TaskTemplateResponse]:
-        """All task_templates, by base model and size."""
+        """Return all task templates, sorted by base model and adapter size."""
         found = self._session.scalars(
             select(SpecMetadata.task_template).where(SpecMetadata.task_template.is_not(None))
         )
@@ -75,7 +75,7 @@ class SpecRepository(Repository):
         )
 
     def references_digest(self, digest: str) -> bool:
-        """Whether an task_template needs an artifact."""
+        """Return whether a task template needs this artifact."""
         return any(
             digest in (task_template.task_template, task_template.initial_adapter_digest)
             for task_template in self.task_templates()

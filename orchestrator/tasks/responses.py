@@ -1,4 +1,4 @@
-"""Tasks as the API and the pages show them."""
+"""Converts projected task state into API responses."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,7 @@ from orchestrator.tasks.queries import SpecRepository
 
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
-    """What may be shown of tasks, in as many statements as of one."""
+    """Build the responses for several tasks, with a constant number of queries."""
     summaries = unit[SpecRepository].summaries({task.terms.spec_digest for task in tasks})
     return [
         TaskResponse.from_source(
@@ -27,12 +27,12 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
 
 
 def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
-    """What may be shown of a task."""
+    """Build the response for one task."""
     return build_task_responses(unit, [task])[0]
 
 
 def task_status(task: TaskState) -> TaskStatus:
-    """Where a task stands."""
+    """Derive a task's status from its on-chain flags."""
     if task.is_over:
         return "cancelled" if task.is_cancelled else "finished"
     if task.is_cancelled:

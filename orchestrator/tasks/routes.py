@@ -1,4 +1,4 @@
-"""Tasks: what is fine-tuned, on what terms, and which nodes approve."""
+"""REST endpoints for reading tasks, and for relaying nodes' approvals and revocations."""
 
 from http import HTTPStatus
 
@@ -30,7 +30,7 @@ _TASKS = Listing("tasks", (int,))
 
 @router.get("", operation_id="list_tasks")
 def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskResponse]:
-    """All tasks on chain, by number."""
+    """List all tasks, by number."""
     with services.database.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
         views = build_task_responses(unit, found)
@@ -39,7 +39,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 @router.get("/{task}", operation_id="get_task")
 def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
-    """One task. Its ``ETag`` is what ``If-Match`` of an edit takes."""
+    """Get a task. Send its `ETag` as `If-Match` to make a change conditional."""
     with services.database.read() as unit:
         view = build_task_response(unit, require_task(unit, task))
     response.headers["ETag"] = entity_tag(version_of_task(view))
@@ -50,7 +50,7 @@ def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Res
 def list_approvals(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[ApprovalResponse]:
-    """The approvals of a task that stand on chain, by node."""
+    """List a task's current on-chain approvals, by node."""
     listing = Listing(f"approvals of {task}", (str,))
     with services.database.read() as unit:
         state, names = require_task(unit, task), unit[NameRepository].names()
@@ -70,7 +70,7 @@ def list_approvals(
 def approve_task(
     task: TaskInPath, call: RelayApproval, services: ServicesOfApp, caller: Caller
 ) -> IntentResponse:
-    """Relay a node's approval; what it signs is proof enough, whoever hands it in."""
+    """Relay a node's signed approval of a task to the chain."""
     permissions.require_node(caller, call.message.node)
     return build_intent_response(services[MessageService].relay_approval(task, call))
 
@@ -79,6 +79,6 @@ def approve_task(
 def revoke_task(
     task: TaskInPath, call: RelayRevocation, services: ServicesOfApp, caller: Caller
 ) -> IntentResponse:
-    """Relay a node's revocation of its approval, from the next round on."""
+    """Relay a node's signed revocation of its approval, which takes effect from the next round."""
     permissions.require_node(caller, call.message.node)
     return build_intent_response(services[MessageService].relay_approval(task, call))

@@ -1,4 +1,4 @@
-"""The table of what lists say of task specs."""
+"""Database table for task spec metadata."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from orchestrator.database.base import DigestText, Record
 
 
 class SpecMetadata(Record):
-    """A spec's purpose, and whom the pages ask; ``task_template`` is its ``TaskTemplateResponse`` while it is offered."""
+    """Off-chain data about a task spec. `task_template` is set while the spec is a template."""
 
     __tablename__ = "spec_metadata"
 
@@ -17,5 +17,5 @@ class SpecMetadata(Record):
     purpose: Mapped[str | None] = mapped_column(Text, default=None)
     requested_nodes: Mapped[list[str]] = mapped_column(JSON, default_factory=list)
     source_digest: Mapped[str | None] = mapped_column(DigestText, default=None)
-    """The model that its first adapter was cut from, where that has other bytes."""
+    """The model that the initial adapter was extracted from, if its digest differs."""
     task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)

@@ -1,1 +1,1 @@
-"""What auditors and data protection officers take away: evidence, and the record of processing."""
+"""Compliance reports for auditors and data protection officers."""

@@ -1,4 +1,4 @@
-"""A task's evidence bundle and the audit log, as streams."""
+"""Streaming export of a task's evidence bundle and of the audit log."""
 
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass
@@ -21,18 +21,22 @@ _ROUNDS_AT_A_TIME = 50
 
 @dataclass(frozen=True)
 class EvidenceService:
-    """Who takes a stream closes it."""
+    """Exports evidence as byte streams, which the caller must close."""
 
     database: Database
     artifacts: ArtifactStore
     deployment: Deployment
 
     def audit_log(self) -> Generator[bytes]:
-        """The whole log."""
+        """Stream the complete audit log as JSON Lines."""
         return log_pieces(self.database)
 
     def bundle(self, task: int) -> Generator[bytes]:
-        """A task's bundle. Raises NotFound, before the first piece is asked for."""
+        """Stream a zip file with a task's artifacts and the audit log.
+
+        Raises:
+            NotFound: The task does not exist. Raised by this call, before streaming starts.
+        """
         with self.database.read() as unit:
             state, epochs = require_task(unit, task), select(AuditEpoch).order_by(AuditEpoch.first)
             index = Index(
@@ -50,10 +54,10 @@ class EvidenceService:
             try:
                 yield digest, self.artifacts.chunks(digest)
             except NotFound:
-                continue  # A network may keep a report back; the verifier says what is missing.
+                continue  # A network may withhold a report; the verifier lists what is missing.
 
     def _named(self, task: TaskState) -> Iterator[str]:
-        """Only what the chain has made public: nothing that is behind a seal."""
+        """Yield only digests that are public on chain, never those of proposals that are still sealed."""
         yield from (task.terms.spec_digest, task.terms.initial_adapter_digest)
         for after in range(0, task.rounds_requested, _ROUNDS_AT_A_TIME):
             with self.database.read() as unit:

@@ -1,4 +1,4 @@
-"""A task's record of processing activities, as far as the hub knows it."""
+"""Builds a task's record of processing activities (GDPR Article 30)."""
 
 from collections import Counter
 from typing import get_args
@@ -29,19 +29,30 @@ from orchestrator.tasks.responses import task_status
 
 _FILES: tuple[Recipient, ...] = ("hub", "token_holders")
 _TRANSFERS: dict[TransferKind, tuple[Phase, tuple[Recipient, ...]]] = {
-    # The hub has both files when it relays a seal, whether that is opened or not.
+    # The hub has both files once it relays a seal, even if the seal is never opened.
     "adapter": (Phase.TRAINING, _FILES),
     "report": (Phase.TRAINING, _FILES),
     "vote": (Phase.REVEALING, (*_FILES, "chain_readers")),
     "attestation": (Phase.ATTESTING, (*_FILES, "chain_readers")),
 }
-"""The phase in which each kind leaves a network, and who can read it."""
+"""For each kind of transfer: the phase in which it leaves a network, and who can read it."""
 
 
 def build_processing_record(
     unit: UnitOfWork, artifacts: ArtifactStore, options: AppOptions, task: int
 ) -> ProcessingRecordResponse:
-    """The record; it reads one report of each network. Raises NotFound, UnprocessableError without the spec."""
+    """Collect what the hub knows for a task's record of processing activities.
+
+    Args:
+        unit: Database transaction.
+        artifacts: Store that holds the spec and the reports; one report per network is read.
+        options: The hub's options, which determine the security measures and retention.
+        task: Task number.
+
+    Raises:
+        NotFound: The task does not exist.
+        UnprocessableError: The task spec is not stored.
+    """
     state, names = require_task(unit, task), unit[NameRepository].names()
     projection, spec = unit[ProjectionRepository], stored_spec(artifacts, state.terms.spec_digest)
     rounds = projection.rounds_after(task, 0, state.rounds_requested)

@@ -1,4 +1,4 @@
-"""A task's evidence bundle and its record of processing activities, and the audit log as a file."""
+"""REST endpoints for evidence bundles, the audit log export and records of processing activities."""
 
 from collections.abc import Generator
 from typing import Any
@@ -28,14 +28,14 @@ def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
 
 @router.get("/tasks/{task}/evidence", response_class=ClosingStream, responses=_file(evidence.MEDIA_TYPE))
 def export_evidence(task: TaskInPath, request: Request, services: ServicesOfApp, caller: Caller) -> Response:
-    """A zip of the task's artifacts and the audit log, which `collegium verify --bundle` checks."""
+    """Download a zip file of the task's artifacts and the audit log, for `collegium verify --bundle`."""
     chunks = services[EvidenceService].bundle(task)
     return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
 
 
 @router.get("/audit/export", response_class=ClosingStream, responses=_file(export.MEDIA_TYPE))
 def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) -> Response:
-    """The whole audit log, one row a line, which `collegium audit verify` checks."""
+    """Download the audit log as JSON Lines, for `collegium audit verify`."""
     return stream_download(
         request, caller, services[EvidenceService].audit_log(), "audit.jsonl", export.MEDIA_TYPE
     )
@@ -43,7 +43,7 @@ def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) 
 
 @router.get("/tasks/{task}/processing-record")
 def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordResponse:
-    """What the hub knows for the record of processing activities, and what the controller must add."""
+    """Get the task's record of processing activities, with the fields that the controller must add."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
 
@@ -51,7 +51,15 @@ def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) 
 def stream_download(
     request: Request, who: Principal, chunks: Generator[bytes], name: str, kind: str
 ) -> Response:
-    """A file to save; it counts as an artifact on its way."""
+    """Stream a file as an attachment, counted against the caller's limit of concurrent downloads.
+
+    Args:
+        request: The current request.
+        who: The authenticated caller.
+        chunks: The file's content; closed when the response ends.
+        name: File name for the `Content-Disposition` header.
+        kind: Media type.
+    """
     downloads: Downloads = request.app.state.downloads
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
     return ClosingStream(downloads.counted(who, chunks), headers, kind)

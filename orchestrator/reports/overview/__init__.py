@@ -1,1 +1,1 @@
-"""The consortium at a glance: what waits for a decision, and what is degraded."""
+"""The consortium overview: pending decisions and operational problems."""

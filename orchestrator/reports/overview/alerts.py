@@ -1,4 +1,4 @@
-"""Finds what needs attention. Who may not read a thing is told nothing about it."""
+"""Collects alerts. A caller gets no alert about anything that its role may not read."""
 
 from collections.abc import Iterator
 from typing import Any, get_args
@@ -27,7 +27,7 @@ from orchestrator.webhooks.tables import Delivery
 SILENT_CHAIN_S = 120
 LATE_ROUND_S = 30
 SILENT_NETWORK_S = 20 * 60
-"""A node declares its status every five minutes."""
+"""Four missed status reports: a node sends one every five minutes."""
 CERTIFICATE_NOTICE_S = 30 * DAY_S
 _MAX_FAULTS = _MAX_ACTIONS = 100
 _PROBLEM_KINDS = get_args(ProblemKind)
@@ -41,7 +41,7 @@ _OPERATOR_KINDS = ("approval_requested", "own_fine", "own_certificate")
 
 
 def build_overview(consortium: Consortium, reader: Principal) -> OverviewResponse:
-    """An operator gets its own network's decisions; everybody else the admin's."""
+    """Return the alerts for one caller: an operator gets its network's decisions, others the admin's."""
     statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
     found = [
         *_find_stored_alerts(consortium),
@@ -67,7 +67,16 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
 def find_network_problems(
     node: str, status: NetworkStatusResponse, now_unix_s: int, *, is_own: bool = False
 ) -> list[Alert]:
-    """The worst first. What a silent network last said of its sites is old, and is left out."""
+    """Return the alerts for one network, most severe first.
+
+    If the network has stopped reporting, its site status is stale and only that alert is returned.
+
+    Args:
+        node: The network's node address.
+        status: Its last reported status.
+        now_unix_s: Current time.
+        is_own: Whether the caller operates this network, which turns a certificate warning into a decision.
+    """
     if status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S:
         return [Alert(kind="silent", node=node, since_unix_s=status.last_contact_unix_s)]
     found = [
@@ -86,7 +95,7 @@ def find_network_problems(
 def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Alert]:
     now_unix_s, head = consortium.now_unix_s, consortium.chain.last_block()
     ongoing = [task for task in consortium.tasks.values() if task.status in ("active", "paused")]
-    # Some chains make no block while nobody sends anything.
+    # Some chains produce no blocks while idle, so silence matters only during a round.
     if head is None or (consortium.open_rounds and now_unix_s >= head.timestamp_unix_s + SILENT_CHAIN_S):
         yield Alert(kind="chain", since_unix_s=head and head.timestamp_unix_s)
     for each in consortium.open_rounds.values():
@@ -125,7 +134,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
 
 
 def waiting_actions(consortium: Consortium) -> Iterator[Alert]:
-    """The newest orders that lack signatures."""
+    """Yield an alert for each recent governance action that still needs signatures."""
     council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:
         return
@@ -146,7 +155,7 @@ def waiting_actions(consortium: Consortium) -> Iterator[Alert]:
 
 
 def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
-    """What stands in the hub's small tables, in one statement."""
+    """Collect the alerts from the hub's small tables in a single query."""
     runs, deliveries = FlowerRunRecord, Delivery
     newest_runs = select(func.max(runs.id)).where(runs.task.in_(consortium.open_rounds)).group_by(runs.task)
     newest_tried = (
@@ -181,7 +190,7 @@ def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
         ),
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
-        # A task that waits for approvals is among the decisions; the hub is not ill of it.
+        # Missing approvals are listed as a decision, not as a problem of the hub.
         _row("maintenance", subject=Notice.subject, detail=Notice.sentence).where(
             Notice.subject != "approvals"
         ),

@@ -1,4 +1,4 @@
-"""Council, networks and tasks as one reading unit has them. Each is read when it is first asked for."""
+"""A lazily loaded snapshot of the council, networks and tasks."""
 
 from functools import cached_property
 
@@ -16,7 +16,15 @@ from orchestrator.tasks.responses import build_task_responses
 
 
 class Consortium:
-    """Whatever else reads council, nodes, tasks or names from ``unit`` then costs no statement."""
+    """The consortium's state within one read transaction.
+
+    Turns on the repositories' caches, so that later reads of the council, nodes, tasks and names in the same
+    transaction need no further queries.
+
+    Args:
+        unit: Read transaction.
+        clock: Source of the snapshot's current time.
+    """
 
     def __init__(self, unit: UnitOfWork, clock: Clock) -> None:
         self.unit, self.now_unix_s = unit, clock.now_unix_s()
@@ -29,38 +37,38 @@ class Consortium:
         return self.unit[NameRepository].names()
 
     def name(self, node: str) -> str:
-        """A node as people call it; without a name, by the ends of its address."""
+        """Return a node's display name, or its abbreviated address if it has none."""
         return self._names.get(node) or f"{node[:6]}…{node[-4:]}"
 
     def spec_name(self, digest: str) -> str:
-        """A task that may not be on chain yet, as people call it."""
+        """Return the display name for a task spec, which may not be on chain yet."""
         return self.unit[NameRepository].get_task_name(digest) or f"{digest[:6]}…{digest[-4:]}"
 
     @cached_property
     def nodes(self) -> dict[str, NodeResponse]:
-        """Every node that was ever admitted, in the order of their names."""
+        """All nodes that were ever admitted, keyed by address and sorted by name."""
         views = (build_node_response(self.unit, each, self.name(each.node)) for each in self.chain.nodes())
         return {each.node: each for each in sorted(views, key=lambda view: str(view.name).lower())}
 
     @cached_property
     def tasks(self) -> dict[int, TaskResponse]:
-        """Every task, newest first."""
+        """All tasks, keyed by number, newest first."""
         return {each.task: each for each in build_task_responses(self.unit, self.chain.tasks()[::-1])}
 
     def task(self, number: int) -> TaskResponse:
-        """One task. Raises NotFound."""
+        """Return one task, or raise `NotFound`."""
         if number not in self.tasks:
             raise NotFound(f"the chain has no task {number}")
         return self.tasks[number]
 
     @cached_property
     def open_rounds(self) -> dict[int, RoundResponse]:
-        """By task; without their gas."""
+        """The open round of each task, keyed by task number, without gas usage."""
         states = self.chain.open_rounds()
         return {each.task: build_round_response(self.unit, each, {}, self.now_unix_s) for each in states}
 
     def requested_networks(self, task: TaskResponse) -> list[NodeResponse]:
-        """The admitted networks that a task asks, and those that approve it unasked."""
+        """Return the admitted networks that were asked to approve a task, or that approved it anyway."""
         wanted = {*task.requested_nodes, *task.approved}
         return [
             each
@@ -69,17 +77,17 @@ class Consortium:
         ]
 
     def is_in_notice(self, task: TaskResponse, node: NodeResponse) -> bool:
-        """Whether a network came after the task, and still waits for its seat."""
+        """Return whether a node joined after the task was created and is still in its notice period."""
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
     def missing_seats(self, task: TaskResponse) -> int:
-        """How many more groups a round needs. Whether their collateral is enough, only the chain can say."""
+        """Return how many more groups must approve before a round can start. Ignores collateral."""
         approving = (self.nodes[node] for node in task.approved)
         groups = {each.group for each in approving if each.admitted and not self.is_in_notice(task, each)}
         return max(0, task.terms.min_seats - len(groups))
 
     def stage(self, task: TaskResponse) -> str:
-        """Its status, told finer: an active task is running or waiting, a finished one may have expired."""
+        """Return the task's status, with `active` split into `running` and `waiting`, plus `expired`."""
         if task.status == "active":
             return "waiting" if task.open_round is None and self.missing_seats(task) else "running"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds

@@ -1,4 +1,4 @@
-"""What needs attention."""
+"""REST endpoint for the overview."""
 
 from fastapi import APIRouter
 
@@ -13,6 +13,6 @@ router = APIRouter(prefix="/v1/overview", tags=["health"], route_class=Authentic
 
 @router.get("")
 def get_overview(services: ServicesOfApp, caller: Caller) -> OverviewResponse:
-    """What waits for the caller's decision, and what is degraded: the dashboard's first page."""
+    """Get the caller's pending decisions and the hub's problems, as on the dashboard's first page."""
     with services.database.read() as unit:
         return build_overview(Consortium(unit, services.clock), caller)

@@ -136,7 +136,7 @@ def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(arou
     assert "0 have approved it" in warning
     found = rig.get("/v1/overview")
     assert "approvals" in [each["kind"] for each in found["decisions"]]
-    assert "notice" not in [each["kind"] for each in found["problems"]]
+    assert "maintenance" not in [each["kind"] for each in found["problems"]]
 
 
 def test_what_ends_is_said_weeks_before(

@@ -325,7 +325,7 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: Tes
     for step in ("model", "records", "training", "rounds", "networks", "terms"):
         for odd in (5, {"a": [1]}, [None], float("inf"), 10**41):
             send(step, dict.fromkeys(("name", "kind", "training_s", "task_template"), odd), "back")
-    for name in ("asked", "labels", "fault-too_small"):
+    for name in ("requested_nodes", "labels", "fault-too_small"):
         assert "no form of a new task" in send("terms", good | {name: 5}, "back")
     assert not re.findall("/council/0x", browser.get("/council").text)
 
