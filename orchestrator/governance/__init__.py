@@ -1,0 +1,1 @@
+"""Consortium governance: council actions, enrolment of networks, membership and task drafts."""

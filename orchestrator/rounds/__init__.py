@@ -1,1 +1,1 @@
-"""Rounds, their reports, points and faults, to be read."""
+"""Rounds at the hub: their state and results, message relay, absences, comments and Flower runs."""

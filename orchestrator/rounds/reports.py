@@ -1,4 +1,4 @@
-"""The reports that networks hand in with their proposals, as far as they can be read."""
+"""Reads the training reports that networks submit with their proposals."""
 
 from pydantic import ValidationError
 
@@ -13,7 +13,13 @@ _MAX_REPORT_BYTES = 1 << 16
 def load_reports(
     state: RoundState, names: dict[str, str], artifacts: ArtifactStore
 ) -> tuple[ReportResponse, ...]:
-    """The reports of a round's proposals."""
+    """Return the training report of each opened proposal in a round.
+
+    Args:
+        state: The round's projected state.
+        names: Display names, keyed by node address.
+        artifacts: Store that holds the reports.
+    """
     return tuple(
         ReportResponse.from_source(
             proposal,
@@ -25,7 +31,7 @@ def load_reports(
 
 
 def read_report(artifacts: ArtifactStore, digest: str) -> NetworkReportResponse | None:
-    """A report; None where it is not stored, or is none."""
+    """Read a training report. Return None if it is missing, too large or invalid."""
     try:
         return NetworkReportResponse.model_validate_json(artifacts.read(digest, _MAX_REPORT_BYTES))
     except (NotFound, TooLarge, ValidationError):

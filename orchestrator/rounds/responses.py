@@ -1,4 +1,4 @@
-"""Rounds and faults as the API and the pages show them."""
+"""Converts projected rounds and faults into API responses."""
 
 from collections.abc import Sequence
 
@@ -16,7 +16,13 @@ from orchestrator.database import UnitOfWork
 def build_round_responses(
     unit: UnitOfWork, states: Sequence[RoundState], clock: Clock
 ) -> tuple[RoundResponse, ...]:
-    """What may be shown of some rounds of one task, given by number."""
+    """Build the responses for several rounds, including the hub's gas usage.
+
+    Args:
+        unit: Database transaction.
+        states: Rounds of one task, in ascending order.
+        clock: Fallback for the chain time.
+    """
     if not states:
         return ()
     now_unix_s = chain_time_unix_s(unit, clock)
@@ -25,7 +31,7 @@ def build_round_responses(
 
 
 def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse:
-    """What may be shown of a result that has a fault."""
+    """Build the response for a node's round result that has a fault."""
     return FaultResponse.from_source(
         result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
     )
@@ -34,7 +40,14 @@ def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse
 def build_round_response(
     unit: UnitOfWork, state: RoundState, gas: dict[str, int], now_unix_s: int
 ) -> RoundResponse:
-    """What may be shown of a round; without a statement."""
+    """Build the response for one round.
+
+    Args:
+        unit: Database transaction, used to determine finality.
+        state: The round's projected state.
+        gas: Gas that the hub spent on the round, by transaction kind.
+        now_unix_s: Current chain time, for the duration of the open phase.
+    """
     return RoundResponse.from_source(
         state,
         final=unit[ProjectionRepository].is_final(state),

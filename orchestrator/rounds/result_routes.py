@@ -1,4 +1,4 @@
-"""What closed rounds brought the nodes: points and faults."""
+"""REST endpoints for the points and faults of closed rounds."""
 
 from functools import partial
 
@@ -26,7 +26,7 @@ def list_points(
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[PointsResponse]:
-    """Points in units, 1,000 to a point, by task, round and node; of one task or one node, if wanted."""
+    """List points by task, round and node, in chain units (1,000 per point)."""
     listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
@@ -43,7 +43,7 @@ def list_faults(
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[FaultResponse]:
-    """Faults and their fines, by task, round and node; of one task or one node, if wanted."""
+    """List faults and their fines by task, round and node."""
     listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(

@@ -1,4 +1,4 @@
-"""Rounds: their state, reports and grants."""
+"""REST endpoints for rounds, their training reports and artifact grants."""
 
 from http import HTTPStatus
 
@@ -26,14 +26,14 @@ from orchestrator.web.services import ServicesOfApp
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
 MAX_ROUNDS = 20
-"""On one page: a large round has hundreds of seats and a thousand scores."""
+"""Maximum page size: a large round has hundreds of seats and a thousand scores."""
 
 
 @router.get("", operation_id="list_rounds")
 def list_rounds(
     task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[RoundResponse]:
-    """A task's rounds, by number."""
+    """List a task's rounds, by number."""
     listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
     with services.database.read() as unit:
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
@@ -44,7 +44,7 @@ def list_rounds(
 
 @router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
-    """One round."""
+    """Get a round."""
     with services.database.read() as unit:
         (answer,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
     return json_answer(answer, HTTPStatus.OK)
@@ -54,7 +54,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfA
 def list_reports(
     task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[ReportResponse]:
-    """What the networks say of their opened proposals, by node."""
+    """List the training reports of a round's opened proposals, by node."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
@@ -64,7 +64,7 @@ def list_reports(
 
 
 class GrantCreateRequest(Body):
-    """Whom a grant is for."""
+    """The node to create a grant for."""
 
     node: Address
 
@@ -82,5 +82,5 @@ def create_grant(
     services: ServicesOfApp,
     caller: Caller,
 ) -> GrantResponse:
-    """A token with which a drawn node moves the round's files; its last one for the task ends."""
+    """Create a token with which a drawn node transfers the round's artifacts, and revoke its previous one."""
     return services[ArtifactService].grants.give(task, round_number, request.node, caller)

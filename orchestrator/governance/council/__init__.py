@@ -1,1 +1,1 @@
-"""The council's orders, from a draft to the chain."""
+"""Governance actions of the council, from draft to execution on chain."""

@@ -1,4 +1,4 @@
-"""Whether the chain would take an order now: nobody is asked to sign what is known to fail."""
+"""Checks whether the contracts would accept a governance action, before anyone is asked to sign it."""
 
 from contracts.protocol.governance_actions import (
     Admit,
@@ -19,7 +19,17 @@ from orchestrator.database import UnitOfWork
 
 
 def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
-    """Raises NotFound or a Conflict, with a sentence that says what stands against the action."""
+    """Check that the chain would accept a governance call in its current state.
+
+    Args:
+        unit: Database transaction with the chain projection.
+        call: The call that the action would execute.
+        now_unix_s: Current chain time.
+
+    Raises:
+        NotFound: The node, task, round or fine does not exist.
+        Conflict: The current state does not allow the call.
+    """
     match call:
         case Admit():
             _check_admission(unit[ProjectionRepository], call, now_unix_s)
@@ -70,7 +80,7 @@ def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: 
 
 
 def is_in_effect(unit: UnitOfWork, call: GovernanceCall) -> bool:
-    """Whether the action admits a node, or creates a task, that the chain has just so."""
+    """Return whether the node or task that a call would create already exists in exactly that form."""
     if isinstance(call, Admit) and (node := unit[ProjectionRepository].node(call.node)) is not None:
         return node.admitted and (node.signer, node.group) == (call.signer, call.group)
     if isinstance(call, CreateTask):

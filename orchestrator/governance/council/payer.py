@@ -1,4 +1,4 @@
-"""What anybody with gas can do straight on the chain, with no hub: execute an order, pay in, pay out."""
+"""Transactions that any funded account can send without the hub: actions, deposits and payouts."""
 
 from collections.abc import Iterator, Sequence
 
@@ -15,7 +15,15 @@ from orchestrator.governance.council.rules import with_quorum
 
 
 class Payer(TransactionSender):
-    """Every method waits for its transactions, and may raise ChainError, ContractRevertError and InvalidViewError."""
+    """Sends council and treasury transactions directly to the chain, and waits for each to be mined.
+
+    Methods raise `ChainError` if the endpoint fails or a contract reverts.
+
+    Args:
+        rpc_url: JSON-RPC endpoint.
+        deployment: The consortium's contracts.
+        private_key: Key of the account that pays.
+    """
 
     def __init__(self, rpc_url: str, deployment: Deployment, private_key: str) -> None:
         super().__init__(Rpc(rpc_url, deployment.chain_id), deployment.chain_id, private_key)
@@ -23,11 +31,14 @@ class Payer(TransactionSender):
         self.views = ContractReader(self._rpc, deployment.addresses)
 
     def send(self, call: chain.Call) -> str:
-        """Make a call; its transaction's hash."""
+        """Send a contract call and return its transaction hash."""
         return str(self.transact(encode_call(self._deployment, call))["transactionHash"])
 
     def execute(self, file: GovernanceActionFile) -> str:
-        """Send an order with signatures of those who are members now. Raises InvalidGovernanceActionError: too few."""
+        """Execute a governance action and return its transaction hash.
+
+        Fails before sending if the file has too few signatures of current council members.
+        """
         members = self.views.read(tuple[str, ...], "Council", "members")
         threshold = self.views.read(int, "Council", "threshold")
         if (enough := with_quorum(file, CouncilState(members, threshold))) is None:
@@ -37,24 +48,32 @@ class Payer(TransactionSender):
         return self.send(chain.ExecuteAction(enough))
 
     def fund(self, task: int, amount: int) -> None:
-        """Pay into a task's pool."""
+        """Pay `amount` base units of the token into a task's reward pool."""
         self._pay_in(amount, encode_deployment_call(self._deployment, "Treasury", "fund", task, amount))
 
     def deposit(self, task: int, node: str) -> int:
-        """Fill a node's collateral up; what was missing."""
+        """Top up a node's collateral for a task, and return the amount paid."""
         missing = max(0, self._amount("collateral") - self._amount("collateralOf", task, node))
         if missing:
             self._pay_in(missing, encode_deployment_call(self._deployment, "Treasury", "deposit", task, node))
         return missing
 
     def settle(self, task: int, funders: Sequence[str]) -> Iterator[tuple[chain.TreasuryCall, str | None]]:
-        """Book a task's rounds and pay out what is due; each call, and why it was refused if it was."""
+        """Book a task's closed rounds, then pay out rewards, refunds and collateral.
+
+        Args:
+            task: Task number.
+            funders: Addresses to check for refunds.
+
+        Yields:
+            Each call, with its revert reason or None on success.
+        """
         for call in self._owed(task, funders):
             try:
                 self.send(call)
                 yield call, None
             except chain.ContractRevertError as refusal:
-                # Nobody's payment waits for another's.
+                # One failed payment must not block the others.
                 yield call, refusal.reason
 
     def _owed(self, task: int, funders: Sequence[str]) -> Iterator[chain.TreasuryCall]:
@@ -73,12 +92,12 @@ class Payer(TransactionSender):
         return self.views.read(int, "Treasury", view, *arguments)
 
     def _pay_in(self, amount: int, payment: CallData) -> None:
-        """Let the treasury take the amount, and have it do so. The test token's ABI is any ERC-20's."""
+        """Approve the treasury's ERC-20 allowance, then send the payment."""
         token = self.views.read(str, "Treasury", "token")
         allowed = ContractReader(self._rpc, {"TestToken": token}).read(
             int, "TestToken", "allowance", self.sender, payment.to
         )
-        # Some tokens change an allowance only from zero.
+        # Some tokens require an allowance to be reset to zero before it can be changed.
         for each in (0, amount) if allowed else (amount,):
             self.transact(CallData(token, encode_function("TestToken", "approve", payment.to, each)))
         self.transact(payment)

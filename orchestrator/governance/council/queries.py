@@ -1,4 +1,4 @@
-"""The council's orders in a table."""
+"""Database queries for governance actions."""
 
 from sqlalchemy import ColumnElement, String, cast, delete, select
 
@@ -14,24 +14,30 @@ from orchestrator.governance.council.tables import GovernanceActionRow
 
 
 class GovernanceActionRepository(Repository):
-    """Orders with their signatures; lists have the newest first."""
+    """Stores governance actions with their signatures. Lists are sorted newest first."""
 
     def get(self, digest: str) -> GovernanceActionRecord | None:
-        """The order with that digest."""
+        """Return the action with this digest, if any."""
         return next(iter(self._newest(GovernanceActionRow.digest == digest)), None)
 
     def latest_by_topic(self, topic: str) -> GovernanceActionRecord | None:
-        """The newest order with that ``derive_topic`` its action."""
+        """Return the newest action with this topic (see `derive_topic`), if any."""
         return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
     def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:
-        """The orders before a number that had not expired at a time."""
+        """Return one page of actions.
+
+        Args:
+            number: Return only actions with a smaller row id.
+            limit: Maximum number of rows.
+            valid_unix_s: Leave out actions that expired before this time.
+        """
         return self._newest(
             GovernanceActionRow.id < number, GovernanceActionRow.expiry_unix_s >= valid_unix_s, limit=limit
         )
 
     def unsent(self, signatures: int, now_unix_s: int) -> list[GovernanceActionRecord]:
-        """Unexpired orders with at least so many signatures that have no intent, or a refused one."""
+        """Return unexpired actions with at least `signatures` signatures that are not queued or sent."""
         sent = select(IntentRow.id).where(
             IntentRow.key == INTENT_PREFIX + GovernanceActionRow.digest,
             IntentRow.status != IntentStatus.REFUSED.value,
@@ -43,18 +49,18 @@ class GovernanceActionRepository(Repository):
         )
 
     def unexecuted(self, now_unix_s: int, limit: int) -> list[GovernanceActionRecord]:
-        """Those that have not expired, and that the chain has not carried out; newest first."""
+        """Return up to `limit` actions that have neither expired nor been executed."""
         done = select(DOCUMENTS.c.key).filter_by(kind=KINDS[ExecutedAction], key=GovernanceActionRow.digest)
         return self._newest(GovernanceActionRow.expiry_unix_s >= now_unix_s, ~done.exists(), limit=limit)
 
     def references_digest(self, digest: str) -> bool:
-        """Whether any order names the digest."""
+        """Return whether any action refers to this artifact."""
         return bool(
             self._newest(cast(GovernanceActionRow.file, String).contains(digest, autoescape=True), limit=1)
         )
 
     def save(self, file: GovernanceActionFile, now_unix_s: int) -> GovernanceActionRecord:
-        """Keep a new order, or the signatures of a known one."""
+        """Insert an action, or replace the signatures of an existing one."""
         action, digest = file.action, file.action.digest
         row = self._session.scalar(select(GovernanceActionRow).filter_by(digest=digest))
         if row is None:
@@ -68,7 +74,7 @@ class GovernanceActionRepository(Repository):
         return _record(row)
 
     def remove(self, digest: str) -> None:
-        """Forget an order."""
+        """Delete an action."""
         self._session.execute(delete(GovernanceActionRow).filter_by(digest=digest))
 
     def _newest(

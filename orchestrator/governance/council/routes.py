@@ -1,4 +1,4 @@
-"""The council, and its orders: they wait here for signatures, and go to the chain with enough."""
+"""REST endpoints for drafting, signing and submitting governance actions."""
 
 import json
 from http import HTTPStatus
@@ -26,27 +26,27 @@ _CallByKind = Annotated[GovernanceCall, Field(discriminator="kind")]
 
 
 class ActionSignatureRequest(Body):
-    """A member's signature of an order: by its key, or as its wallet takes it (ERC-1271)."""
+    """A council member's signature of an action: ECDSA, or a contract wallet's (ERC-1271)."""
 
     member: Address
     signature: MemberSignature
 
 
 class DraftRequest(Body):
-    """What the council is to order."""
+    """The contract call that the council should authorise."""
 
     call: _CallByKind
 
     @field_validator("call", mode="before")
     @classmethod
     def _converts_nothing(cls, given: object) -> GovernanceCall:
-        # An action takes texts for numbers and truth values, as the command line has no others. JSON has.
+        # Calls accept strings for numbers and booleans because of the CLI. JSON input must be exact.
         return TypeAdapter[GovernanceCall](_CallByKind).validate_json(json.dumps(given), strict=True)
 
 
 @router.get("/council", operation_id="get_council")
 def get_council(services: ServicesOfApp, _: Caller) -> CouncilResponse:
-    """Who the council's members are, and how many must sign."""
+    """Get the council's members and signature threshold."""
     return services[GovernanceActionService].council()
 
 
@@ -54,7 +54,7 @@ def get_council(services: ServicesOfApp, _: Caller) -> CouncilResponse:
 def list_actions(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
-    """Orders, newest first."""
+    """List governance actions, newest first."""
     listing = Listing(f"{status or 'all'} orders", (int,))
     with services.database.read() as unit:
         return listing.response(
@@ -66,19 +66,19 @@ def list_actions(
 def submit_action(
     file: GovernanceActionFile, services: ServicesOfApp, caller: Caller
 ) -> GovernanceActionResponse:
-    """Hand in an order file; its members' signatures join those known. Only an admin's may be unsigned."""
+    """Submit a governance action file and merge its signatures. Only an admin may submit an unsigned one."""
     return services[GovernanceActionService].submit(file, is_admin=caller.role == "admin")
 
 
 @router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
 def draft_action(request: DraftRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
-    """Draft any order, such as one that waives a fine. The same request again changes nothing."""
+    """Draft a governance action of any kind, for example to waive a fine. Idempotent."""
     return services[GovernanceActionService].draft_action(request.call)
 
 
 @router.get("/governance-actions/{digest}", operation_id="get_action")
 def get_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
-    """One order, with its signatures."""
+    """Get a governance action with its signatures."""
     return services[GovernanceActionService].get(digest)
 
 
@@ -86,7 +86,7 @@ def get_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> Gove
     "/governance-actions/{digest}", operation_id="discard_action", status_code=HTTPStatus.NO_CONTENT
 )
 def discard_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Have the hub forget an order. Copies of its signatures are good until it expires."""
+    """Delete a governance action from the hub. Copies of its signatures stay valid until it expires."""
     services[GovernanceActionService].discard(digest)
 
 
@@ -96,5 +96,5 @@ def discard_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> 
 def sign_action(
     digest: ActionInPath, request: ActionSignatureRequest, services: ServicesOfApp, _: Caller
 ) -> GovernanceActionResponse:
-    """Add a member's signature; it is proof enough, whoever hands it in."""
+    """Add a council member's signature. Any authenticated client may submit it."""
     return services[GovernanceActionService].sign(digest, request.member, request.signature)

@@ -1,7 +1,7 @@
-"""The council's orders at the hub: whose signatures count, and where an order stands.
+"""Pure rules for governance actions: which signatures count, and an action's status.
 
-Only the order and its signatures are stored. Where it stands follows from the chain each time, so it is right
-after a reorganisation, after a change of the council, and when somebody sent the order past the hub.
+Only the action and its signatures are stored. Its status is derived from the chain on every read, so it stays
+correct after a reorganisation, a change of the council, or an execution that bypassed the hub.
 """
 
 from dataclasses import dataclass
@@ -12,12 +12,12 @@ from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.projection.state import CouncilState
 
 INTENT_PREFIX = "action:"
-"""Before an order's digest, as its key in the outbox."""
+"""Prefix of an action's digest in its outbox key."""
 
 
 @dataclass(frozen=True)
 class GovernanceActionRecord:
-    """A stored order; each signature was a member's when it came."""
+    """A stored action. Each signature belonged to a council member when it was added."""
 
     id: int
     digest: str
@@ -26,21 +26,25 @@ class GovernanceActionRecord:
 
 
 def derive_topic(call: GovernanceCall) -> str:
-    """What no two drafts are about at a time: a node to admit, the spec of a task, else the very call."""
+    """Return the key under which at most one action may be pending.
+
+    That is the node for an admission, the spec digest for a new task, and otherwise the calldata.
+    """
     if isinstance(call, CreateTask):
         return call.terms.spec_digest
     return call.node if isinstance(call, Admit) else call.calldata.hex()
 
 
 def filter_member_signatures(file: GovernanceActionFile, council: CouncilState) -> dict[str, str]:
-    """The signatures of those who are members now."""
+    """Return the signatures of current council members, keyed by member."""
     return {member: signature for member, signature in file.signatures.items() if member in council.members}
 
 
 def with_quorum(file: GovernanceActionFile, council: CouncilState) -> GovernanceActionFile | None:
-    """The order with as many signatures as it needs; None while it has fewer.
+    """Return the action with exactly the required number of signatures, or None if it has too few.
 
-    One bad signature fails the call, and a wallet may take its word back: keys first, then the newest.
+    One invalid signature fails the whole call, and a contract wallet can revoke its signature. ECDSA
+    signatures are therefore preferred, then the newest.
     """
     signatures = filter_member_signatures(file, council)
     if not 0 < council.threshold <= len(signatures):
@@ -54,7 +58,14 @@ def with_quorum(file: GovernanceActionFile, council: CouncilState) -> Governance
 def derive_status(
     file: GovernanceActionFile, council: CouncilState, intent: Intent | None, now_unix_s: int
 ) -> GovernanceActionStatus:
-    """Where an order stands that is not executed."""
+    """Return the status of an action that has not been executed.
+
+    Args:
+        file: The action and its signatures.
+        council: Current members and threshold.
+        intent: The action's outbox entry, if any.
+        now_unix_s: Current chain time.
+    """
     if file.action.expiry_unix_s < now_unix_s:
         return "expired"
     if not 0 < council.threshold <= len(filter_member_signatures(file, council)):

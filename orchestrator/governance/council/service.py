@@ -1,4 +1,4 @@
-"""The council's orders: the hub drafts them, collects signatures, and relays what has enough."""
+"""Drafts governance actions, collects signatures, and queues actions that reach the threshold."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -53,13 +53,21 @@ from orchestrator.tasks.responses import build_task_response
 MAX_ACTIONS = 1_000
 """That have not expired; beyond half of them only an admin adds any."""
 DRAFT_TTL_S = 7 * DAY_S
+"""Time until a drafted action expires."""
 _TRANSIENT_ERRORS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures")
-"""What a reorganisation, or another council, may mend. A refused pause must not strike days later."""
+"""Reverts that a reorganisation or a new council can resolve, and that are retried automatically.
+
+Other reverts are not: a rejected pause must not take effect days later.
+"""
 
 
 @dataclass(frozen=True)
 class GovernanceActionService:
-    """What adds an order raises as ``check_call`` does, InvalidGovernanceActionError, and Conflict past the bound."""
+    """Manages governance actions.
+
+    Methods that add an action raise the errors of `check_call`, and `Conflict` if the hub already stores too
+    many.
+    """
 
     database: Database
     artifacts: ArtifactStore
@@ -68,23 +76,23 @@ class GovernanceActionService:
     signatures: SignatureService
 
     def council(self) -> CouncilResponse:
-        """The council as the chain has it. Raises Unavailable."""
+        """Return the current council, or raise `Unavailable` if the worker has not indexed it yet."""
         with self.database.read() as unit:
             return CouncilResponse.from_source(_council(unit))
 
     def get(self, digest: str) -> GovernanceActionResponse:
-        """One order. Raises NotFound."""
+        """Return one action, or raise `NotFound`."""
         with self.database.read() as unit:
             return self._response(unit, digest)
 
     def admit(self, call: Admit, name: str) -> GovernanceActionResponse:
-        """Draft a node's admission, and name it. Errors as ``draft`` and ``name_node``."""
+        """Draft the admission of a node and set its display name."""
         with self.database.write() as unit:
             self.name_node(unit, call.node, name)
             return self.draft(unit, call)
 
     def create_task(self, name: str, terms: Terms) -> GovernanceActionResponse:
-        """Draft a task's creation, and name it. Errors as ``draft`` and ``check_stored_task``."""
+        """Draft the creation of a task and set its name. Its spec and initial adapter must be stored."""
         check_stored_task(self.artifacts, terms)
         with self.database.write() as unit:
             unit[NameRepository].set_name(terms.spec_digest, name)
@@ -93,23 +101,31 @@ class GovernanceActionService:
     def change_task(
         self, call: Pause | Unpause | Cancel, expected: frozenset[str] | None
     ) -> GovernanceActionResponse:
-        """Draft an order for a task. Raises PreconditionFailed: it has none of the expected versions."""
+        """Draft an action that pauses, resumes or cancels a task.
+
+        Args:
+            call: The change to make.
+            expected: Task versions from the `If-Match` header, or None for no precondition.
+
+        Raises:
+            PreconditionFailed: The task has changed since the caller read it.
+        """
         with self.database.write() as unit:
             check_version(version_of_task(build_task_response(unit, require_task(unit, call.task))), expected)
             return self.draft(unit, call)
 
     def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
-        """Draft an order that needs nothing else. Errors as ``draft`` and ``check_stored_task``."""
+        """Draft an action in a transaction of its own. See `draft`."""
         if isinstance(call, CreateTask):
             check_stored_task(self.artifacts, call.terms)
         with self.database.write() as unit:
             return self.draft(unit, call)
 
     def draft(self, unit: UnitOfWork, call: GovernanceCall) -> GovernanceActionResponse:
-        """A new order; or the same one that is under way, or that brought the node or task on chain.
+        """Create an action for a call, or return an identical one that is pending or in effect.
 
         Raises:
-            Conflict: another order about the same node or spec is under way.
+            Conflict: A different action on the same node or spec is pending.
         """
         last = self._latest_by_topic(unit, derive_topic(call))
         is_open = last is not None and last.status in ("waiting", "sending")
@@ -123,20 +139,33 @@ class GovernanceActionService:
         return self._response(unit, self._add(unit, action, MAX_ACTIONS).digest)
 
     def dismiss(self, unit: UnitOfWork, node: str) -> str | None:
-        """The order that dismisses a node; None if it is not in. Raises Conflict while it comes in."""
+        """Draft a node's dismissal and return the action's digest, or None if the node is not admitted.
+
+        Raises:
+            Conflict: The node's admission is still pending.
+        """
         known, last = unit[ProjectionRepository].node(node), self._latest_by_topic(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
             raise Conflict(f"order {last.action} would admit the node; discard it first")
         return self.draft(unit, Dismiss(node=node)).action if known and known.admitted else None
 
     def name_node(self, unit: UnitOfWork, node: str, name: str) -> None:
-        """Give a node its display name. Raises Conflict: another one has it."""
+        """Set a node's display name.
+
+        Args:
+            unit: Write transaction.
+            node: Node address.
+            name: New display name.
+
+        Raises:
+            Conflict: Another node uses the name.
+        """
         if unit[NameRepository].names().get(node) != name:
             self.free_name(unit, name)
             unit[NameRepository].set_name(node, name)
 
     def free_name(self, unit: UnitOfWork, name: str) -> None:
-        """Take a name from a node whose admission came to nothing. Raises Conflict: it is in use."""
+        """Release a name held by a node that was never admitted, or raise `Conflict` if it is in use."""
         for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
             last = self._latest_by_topic(unit, holder)
             if unit[ProjectionRepository].node(holder) is not None or (
@@ -146,7 +175,17 @@ class GovernanceActionService:
             unit[NameRepository].remove(holder)
 
     def sign(self, digest: str, member: str, signature: str) -> GovernanceActionResponse:
-        """Add a member's signature to an order. Raises NotFound, BadSignature, and as ``submit``."""
+        """Add one signature to a stored action. See `submit`.
+
+        Args:
+            digest: The action's EIP-712 digest.
+            member: Address of the council member.
+            signature: The member's signature, as hex.
+
+        Raises:
+            NotFound: The hub has no such action.
+            BadSignature: The signer is not a council member, or the signature is invalid.
+        """
         action = self.get(digest).file.action
         if member not in self.council().members:
             raise BadSignature(f"{member} is no member of the council")
@@ -155,14 +194,19 @@ class GovernanceActionService:
         )
 
     def submit(self, file: GovernanceActionFile, *, is_admin: bool) -> GovernanceActionResponse:
-        """Keep an order and its members' signatures, beside those known; with enough it goes to the outbox.
+        """Store an action, merge its signatures, and queue it for the chain once it has enough.
 
-        One that the chain refused is sent again with a new signature, or when an admin submits it.
+        An action that the chain rejected is sent again if it gets a new signature, or an admin submits it.
+
+        Args:
+            file: The action and any number of signatures.
+            is_admin: Whether the caller is an admin, who may add an unsigned action.
 
         Raises:
-            BadSignature: what stands for a member is not the member's.
-            NotAllowed: it is new, and neither from an admin nor signed by a member.
-            TooManyRequests, Unavailable: a member's wallet cannot be asked now.
+            BadSignature: A member's signature is invalid.
+            NotAllowed: The action is new and unsigned, and the caller is not an admin.
+            TooManyRequests: Too many wallet signatures are being checked.
+            Unavailable: A member's contract wallet cannot be queried.
         """
         digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)
@@ -181,14 +225,19 @@ class GovernanceActionService:
             return self._response(unit, digest)
 
     def discard(self, digest: str) -> None:
-        """Forget an order; copies of its signatures stay good. Raises NotFound, Conflict."""
+        """Delete an action from the hub. Copies of its signatures stay valid.
+
+        Raises:
+            NotFound: The hub has no such action.
+            Conflict: The action is being sent, or has been executed.
+        """
         with self.database.write() as unit:
             if self._response(unit, digest).status in ("sending", "executed"):
                 raise Conflict("the order is on chain, or on its way there")
             unit[GovernanceActionRepository].remove(digest)
 
     def _new_signatures(self, file: GovernanceActionFile, is_admin: bool) -> dict[str, str]:
-        """The checks that ask the chain or read files, hence outside of any unit."""
+        """Verify the new signatures. Queries the chain and reads files, so it holds no transaction."""
         file.action.require_for(self.deployment)
         digest = file.action.digest
         with self.database.read() as unit:
@@ -236,7 +285,15 @@ class GovernanceActionService:
 def load_actions(
     unit: UnitOfWork, clock: Clock, after: Key | None, limit: int, status: Literal["waiting"] | None
 ) -> Page[GovernanceActionResponse]:
-    """Orders, newest first: all, or those that wait for signatures."""
+    """Return one page of governance actions, newest first.
+
+    Args:
+        unit: Database transaction.
+        clock: Fallback for the chain time.
+        after: Pagination key to start after.
+        limit: Page size.
+        status: `"waiting"` for only those that need signatures; None for all.
+    """
     before = NEWEST if after is None else int(after[0])
     if status is None:
         found = unit[GovernanceActionRepository].before(before, limit + 1)
@@ -250,7 +307,7 @@ def load_actions(
 
 
 def release_actions(database: Database, clock: Clock) -> None:
-    """For the worker: queue the orders that a change of the council, or a reorganisation, has made ready."""
+    """Queue actions that became executable after a council change or a reorganisation."""
     now_unix_s = clock.now_unix_s()
     with database.read() as unit:
         council = unit[ProjectionRepository].council() or CouncilState()

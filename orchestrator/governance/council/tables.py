@@ -1,4 +1,4 @@
-"""The table of the council's orders."""
+"""Database table for governance actions."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from orchestrator.database.base import Base, DigestText, RowNumber
 
 
 class GovernanceActionRow(Base):
-    """An order of the council; all but ``file`` and the time of its coming are there to find it by."""
+    """A governance action. `file` holds the action and its signatures; other columns serve lookups."""
 
     __tablename__ = "governance_actions"
 

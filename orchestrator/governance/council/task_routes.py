@@ -1,4 +1,4 @@
-"""Drafts of the council's orders that create, pause and end tasks."""
+"""REST endpoints that draft governance actions to create, pause, resume and cancel tasks."""
 
 from http import HTTPStatus
 
@@ -19,7 +19,7 @@ router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=Authenticated
 
 
 class TaskRequest(Body):
-    """A task to create; its spec and initial adapter are stored already."""
+    """A task to create. Its spec and initial adapter must already be uploaded."""
 
     name: Name
     terms: Terms
@@ -27,7 +27,7 @@ class TaskRequest(Body):
 
 @router.post("", operation_id="create_task", status_code=HTTPStatus.ACCEPTED)
 def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
-    """Draft the council's order that creates a task. The same request again changes nothing."""
+    """Draft the governance action that creates a task. Idempotent."""
     return services[GovernanceActionService].create_task(request.name, request.terms)
 
 
@@ -35,7 +35,7 @@ def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> Gov
 def pause_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
-    """Draft the order to abort the open round, without faults, and open no other."""
+    """Draft the action that pauses a task. Its open round is aborted without faults."""
     return services[GovernanceActionService].change_task(Pause(task=task), expected)
 
 
@@ -43,7 +43,7 @@ def pause_task(
 def unpause_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
-    """Draft the order to let rounds be requested again."""
+    """Draft the action that resumes a paused task."""
     return services[GovernanceActionService].change_task(Unpause(task=task), expected)
 
 
@@ -51,5 +51,5 @@ def unpause_task(
 def cancel_task(
     task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
-    """Draft the order to end the task, after its open round if there is one."""
+    """Draft the action that cancels a task. An open round is finished first."""
     return services[GovernanceActionService].change_task(Cancel(task=task), expected)

@@ -1,1 +1,1 @@
-"""Tasks that an admin drafts in a form, and the base models that are offered for them."""
+"""Task templates, and the task drafts that an admin builds from them."""

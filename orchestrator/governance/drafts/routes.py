@@ -1,4 +1,4 @@
-"""Drafts of tasks, and the base models that are offered for them."""
+"""REST endpoints for task templates and task drafts."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -27,7 +27,7 @@ _TASK_TEMPLATES = Listing("task_templates", (str,))
 def list_task_templates(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[TaskTemplateResponse]:
-    """The base models that a draft can choose from, by digest."""
+    """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
     return _TASK_TEMPLATES.response(
@@ -39,29 +39,29 @@ def list_task_templates(
 
 @router.put("/task_templates/{digest}")
 def put_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> TaskTemplateResponse:
-    """Offer a stored spec and its first adapter as a template. Both are kept while the task_template stands."""
+    """Make an uploaded spec a task template. The spec and its initial adapter are then never deleted."""
     return services[DraftService].add_template(digest)
 
 
 @router.delete("/task_templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
 def delete_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Take an task_template off the list."""
+    """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
 
 
 @router.post("/drafts/preview")
 def preview_draft(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> DraftPreview:
-    """The spec and terms that a draft gives, and its first fault with the field's name. Nothing is stored."""
+    """Preview the spec and terms of a draft, and its first invalid field. Nothing is stored."""
     return services[DraftService].preview(draft)
 
 
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
 def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
-    """Store a draft's spec, and draft the council's order that creates the task."""
+    """Store a draft's spec, and draft the governance action that creates the task."""
     return services[DraftService].create(draft)
 
 
 @router.get("/tasks/{task}/draft")
 def get_task_draft(task: TaskInPath, services: ServicesOfApp, _: Caller) -> TaskDraft:
-    """A draft that trains a task again. To go on from one of its models, add ``start_from``."""
+    """Get a draft that repeats a task. To continue from one of its models, set `start_from`."""
     return services[DraftService].draft_from_task(task)

@@ -1,7 +1,7 @@
-"""From a form's draft and a template to a task's spec and terms, and back.
+"""Pure conversion between a task draft and a task's spec and terms.
 
-A template is a whole spec that was made where the base model is. A draft keeps what needed the model: its
-digest, the manifest, the first adapter, the kind of chat template. So no model is needed here.
+A task template is a complete spec, created on a machine that has the base model. A draft reuses every part
+that depends on the model (digest, manifest, initial adapter, chat template), so the hub never loads a model.
 """
 
 import json
@@ -29,7 +29,7 @@ _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "
 _TRAINING_FIELDS = {"steps", "batch_size", "learning_rate"}
 _TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
-"""The draft's field for a place in spec or terms that has another name."""
+"""Maps spec and terms keys to the draft fields that have a different name."""
 _CODES: dict[str, DraftProblemCode] = {"missing": "missing", "extra_forbidden": "unused"}
 _LIMIT_CODES: dict[str, DraftProblemCode] = {
     "ge": "too_small",
@@ -40,11 +40,18 @@ _LIMIT_CODES: dict[str, DraftProblemCode] = {
     "max_length": "too_large",
 }
 _NAME_STEM_CHARACTERS = 56
-"""Leaves room for a number within the 64 of a name."""
+"""Leaves room for a numeric suffix within a name's 64 characters."""
 
 
 class InvalidDraftError(ProtocolError):
-    """A draft gives no task; the message begins with the field's name."""
+    """A draft field is invalid. The message starts with the field's name.
+
+    Args:
+        field: Name of the draft field.
+        code: Stable code of the problem.
+        detail: English description.
+        limit: The limit that was violated, if any.
+    """
 
     code = "invalid_draft"
 
@@ -56,7 +63,11 @@ class InvalidDraftError(ProtocolError):
 
 
 def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
-    """The draft in a form's fields: numbers may be texts, and an empty text is none. Raises InvalidDraftError."""
+    """Parse HTML form fields into a draft. Numbers may be strings, and empty strings count as unset.
+
+    Raises:
+        InvalidDraftError: A field is invalid.
+    """
     try:
         given = {name: value for name, value in fields.items() if value != ""}
         return TaskDraft.model_validate(given, strict=False)
@@ -65,7 +76,7 @@ def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
 
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
-    """What a list says of a template."""
+    """Summarise a template's spec for the API."""
     return TaskTemplateResponse.from_source(
         template.training,
         task_template=template.digest,
@@ -83,13 +94,22 @@ def describe_template(template: TaskSpec) -> TaskTemplateResponse:
 
 
 def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
-    """Whether an adapter of the one task means the same in the other."""
+    """Return whether two tasks share base model and adapter layout, so that adapters are exchangeable."""
     parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
     return one.model_dump(include=parts) == other.model_dump(include=parts)
 
 
 def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str) -> TaskSpec:
-    """The template with what the draft says. Raises InvalidDraftError."""
+    """Build a task spec by applying a draft to its template.
+
+    Args:
+        draft: The admin's input.
+        template: Spec that supplies the base model, the adapter layout and all defaults.
+        initial_adapter_digest: The adapter that the first round starts from.
+
+    Raises:
+        InvalidDraftError: For the first invalid field, in form order.
+    """
     document = json.loads(template.canonical_bytes())
     document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
@@ -97,7 +117,7 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     document["data"] = of_model | _given(draft, _DATA_FIELDS)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:
-        # What is out of bounds is a fault of the terms, and is named there.
+        # Clamp here: `build_terms` reports an invalid number of rounds.
         document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
     if example := _given(draft, {"example_text", "example_completion"}):
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
@@ -119,7 +139,17 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
 
 
 def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int) -> Terms:
-    """The draft's terms, if the chain would take them and the spec's rule can work. Raises InvalidDraftError."""
+    """Build a task's on-chain terms from a draft.
+
+    Args:
+        draft: The admin's input.
+        spec: The task's spec, whose aggregation rule may need a minimum number of proposers.
+        deployment: Supplies the minimum phase duration and the treasury's address.
+        now_unix_s: Current chain time.
+
+    Raises:
+        InvalidDraftError: The contracts would reject the terms, or the aggregation rule could not work.
+    """
     faults = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
     others = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest, "gate": gate}
@@ -133,19 +163,33 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
 
 
 def resolve_requested_nodes(draft: TaskDraft, groups: Mapping[str, int]) -> tuple[str, ...]:
-    """The requested_nodes nodes as ``groups``, the group of each admitted node, writes them. Raises InvalidDraftError."""
+    """Validate a draft's requested nodes, and return their checksummed addresses.
+
+    Args:
+        draft: The admin's input.
+        groups: The group number of each admitted node, keyed by address.
+
+    Raises:
+        InvalidDraftError: A node is not admitted, or the nodes form too few groups for a round.
+    """
     admitted = {node.lower(): node for node in groups}
     if unknown := [node for node in draft.requested_nodes if node.lower() not in admitted]:
         raise InvalidDraftError("requested_nodes", "unknown", f"node {unknown[0]} is not admitted")
     requested_nodes = tuple(sorted({admitted[node.lower()] for node in draft.requested_nodes}))
     if (seats := len({groups[node] for node in requested_nodes or groups})) < draft.min_seats:
-        detail = f"a round needs {draft.min_seats} groups, and {seats} are requested_nodes"
+        detail = f"a round needs {draft.min_seats} groups, and {seats} are requested"
         raise InvalidDraftError("requested_nodes", "too_few_groups", detail, draft.min_seats)
     return requested_nodes
 
 
 def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDraft:
-    """A draft that trains a task again, at once, and under a name that is not ``taken``."""
+    """Build a draft that repeats an existing task under a new name, without a delayed start.
+
+    Args:
+        spec: The existing task's spec.
+        terms: Its terms.
+        taken: Task names that are already in use.
+    """
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
@@ -176,7 +220,7 @@ def _aggregation(rule: SimpleRule | None, template: TaskSpec) -> dict[str, objec
 
 
 def _can_average_updates(template: TaskSpec) -> bool:
-    """Whether the mean can be one of updates, which is the better one (ADR 0043)."""
+    """Return whether the mean can average LoRA weight updates instead of factors (ADR 0043)."""
     try:
         validate_lora_shapes({tensor.name: tensor.shape for tensor in template.manifest.tensors})
     except ValueError:
@@ -186,25 +230,25 @@ def _can_average_updates(template: TaskSpec) -> bool:
 
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
-    """What a tokenizer would find, as far as it is known without one."""
+    """Find the errors that hospitals would report, as far as that is possible without a tokenizer."""
     answers = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
     plain = [" ".join(unicodedata.normalize("NFKC", response).split()) for response in answers]
     if "" in plain:
-        yield InvalidDraftError("labels", "invalid", "one is empty")
+        yield InvalidDraftError("labels", "invalid", "a label is empty")
     if len(set(plain)) < len(plain):
-        yield InvalidDraftError("labels", "alike", "two are the same, or differ only in what nobody sees")
+        yield InvalidDraftError(
+            "labels", "alike", "two labels are equal, or differ only in invisible characters"
+        )
     limit = template.data.max_tokens
     max_tokens = limit if draft.max_tokens is None else draft.max_tokens
     if max_tokens > limit:
         yield InvalidDraftError(
-            "max_tokens", "too_large", f"this task_template was made for at most {limit}", limit
+            "max_tokens", "too_large", f"this task template allows at most {limit}", limit
         )
-    # A word is a token or more, and so are a record's text and its answer.
+    # Each word needs at least one token, as do an example's text and its completion.
     minimum = len(f"{draft.system or ''} {draft.prompt or '{text}'}".split()) + 1
     if max_tokens < minimum:
-        yield InvalidDraftError(
-            "max_tokens", "too_small", f"no record fits into fewer than {minimum}", minimum
-        )
+        yield InvalidDraftError("max_tokens", "too_small", f"an example needs at least {minimum}", minimum)
 
 
 def _find_terms_problems(
@@ -218,15 +262,19 @@ def _find_terms_problems(
             )
     for field in TIMED_TERMS:
         if getattr(draft, field) < min_s:
-            yield InvalidDraftError(field, "too_small", f"these contracts ask for {min_s} seconds", min_s)
+            yield InvalidDraftError(
+                field, "too_small", f"the contracts require at least {min_s} seconds", min_s
+            )
     if draft.not_before_unix_s > (latest := now_unix_s + MAX_START_DELAY_S):
-        yield InvalidDraftError("not_before_unix_s", "too_large", "it is too far from now", latest)
+        yield InvalidDraftError(
+            "not_before_unix_s", "too_large", "the start is too far in the future", latest
+        )
     if draft.with_money and deployment.treasury is None:
         yield InvalidDraftError("with_money", "no_treasury", "this consortium has no treasury")
 
 
 def _translate_errors(error: ValidationError) -> Iterator[InvalidDraftError]:
-    """The faults of a spec or of terms, by the draft's fields; what is none of them is the template's."""
+    """Map validation errors of a spec or terms to draft fields; the template is blamed for the rest."""
     for each in error.errors():
         places = (_FIELD_AT.get(str(place), place) for place in each["loc"])
         otherwise = "example_completion" if each["loc"] == ("example",) else "task_template"
@@ -242,7 +290,7 @@ def _invalid(field: str, error: ErrorDetails) -> InvalidDraftError:
 
 
 def _first(faults: Iterable[InvalidDraftError]) -> InvalidDraftError:
-    """So that a fault of a later step hides none of the step at hand."""
+    """Pick the error of the earliest form step, so that a later step's error does not hide it."""
     return min(
         faults, key=lambda each: _FIELDS.index(each.fault.field) if each.fault.field in _FIELDS else -1
     )

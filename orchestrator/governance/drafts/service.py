@@ -1,4 +1,4 @@
-"""Offers, and drafts on their way to the council's order (ADR 0065). The hub runs no model for them."""
+"""Manages task templates and turns drafts into governance actions (ADR 0065), without loading a model."""
 
 import logging
 from collections.abc import Iterator
@@ -39,12 +39,12 @@ logger = logging.getLogger(__name__)
 MAX_TASK_TEMPLATES = 100
 _SPECS_PER_TICK = 5
 _UNUSABLE = (NotFound, UnprocessableError, TooLarge, ProtocolError)
-"""An artifact is not stored, or is not what it is said to be."""
+"""Errors that mean an artifact is missing or invalid."""
 
 
 @dataclass
 class _BuildResult:
-    """What a draft has given so far; ``source`` is the spec of the task that ``start_from`` is a model of."""
+    """The parts built from a draft so far. `source` is the spec of the task that produced `start_from`."""
 
     spec: TaskSpec | None = None
     terms: Terms | None = None
@@ -55,14 +55,19 @@ class _BuildResult:
 
 @dataclass(frozen=True)
 class DraftService:
-    """Makes specs of task_templates and drafts."""
+    """Builds task specs from templates and drafts."""
 
     database: Database
     artifacts: ArtifactStore
     actions: GovernanceActionService
 
     def add_template(self, spec_digest: str) -> TaskTemplateResponse:
-        """Offer a stored spec as a template. Raises Conflict past the bound, else as ``stored_spec``."""
+        """Make a stored spec a task template.
+
+        Raises:
+            UnprocessableError: The spec or its initial adapter is missing or invalid.
+            Conflict: The hub already has the maximum number of templates.
+        """
         spec = stored_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
         with self.database.write() as unit:
@@ -70,20 +75,20 @@ class DraftService:
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())
                 >= MAX_TASK_TEMPLATES
             ):
-                raise Conflict(f"the hub keeps {MAX_TASK_TEMPLATES} task_templates; withdraw one")
+                raise Conflict(f"the hub keeps {MAX_TASK_TEMPLATES} task templates; delete one first")
             task_template = describe_template(spec)
             unit[SpecRepository].upsert(spec_digest, spec.purpose).task_template = task_template.model_dump()
         return task_template
 
     def delete_template(self, spec_digest: str) -> None:
-        """Take an task_template off the list; tasks that were made of it stay as they are. Raises NotFound."""
+        """Remove a task template, or raise `NotFound`. Tasks created from it are not affected."""
         with self.database.write() as unit:
             if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
-                raise NotFound(f"the hub has no task_template {spec_digest}")
+                raise NotFound(f"the hub has no task template {spec_digest}")
             note.task_template = None
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
-        """What ``create`` would make of a draft, or its first fault; nothing is stored."""
+        """Return what `create` would build from a draft, and its first error. Nothing is stored."""
         built = self._build(draft)
         spec = built.spec
         parts = example_parts(spec.data, spec.example) if spec and spec.example else []
@@ -95,7 +100,11 @@ class DraftService:
         )
 
     def create(self, draft: TaskDraft) -> GovernanceActionResponse:
-        """Store the spec and draft the order. Raises InvalidDraftError, and as ``GovernanceActionService.create_task``."""
+        """Store a draft's spec, and draft the governance action that creates the task.
+
+        Raises:
+            InvalidDraftError: A field is invalid, or the name is taken.
+        """
         built = self._build(draft)
         spec, terms = built.spec, built.terms
         if built.error is not None:
@@ -118,7 +127,12 @@ class DraftService:
             return self.actions.draft(unit, CreateTask(terms=terms))
 
     def draft_from_task(self, task: int, start_from: str | None = None) -> TaskDraft:
-        """A draft that trains a task again, or goes on from a model. Raises NotFound, UnprocessableError."""
+        """Return a draft that repeats a task, optionally starting from the model `start_from`.
+
+        Raises:
+            NotFound: The task does not exist.
+            UnprocessableError: Its spec is not stored.
+        """
         with self.database.read() as unit:
             terms, names = require_task(unit, task).terms, unit[SpecRepository].names()
             requested_nodes = (
@@ -160,7 +174,7 @@ class DraftService:
 
     def _spec(self, field: str, digest: str | None) -> TaskSpec:
         if digest is None:
-            raise InvalidDraftError(field, "unknown", "the hub knows none with this digest")
+            raise InvalidDraftError(field, "unknown", "the hub does not know this digest")
         try:
             return stored_spec(self.artifacts, digest)
         except _UNUSABLE as error:
@@ -173,10 +187,10 @@ class DraftService:
         raise InvalidDraftError(field, "unknown", f"the hub has no adapter {digest} of this layout")
 
     def _first_adapter(self, template: TaskSpec, source: TaskSpec, model: str) -> str:
-        """The digest of a model as a task's first adapter, which never has momentum."""
+        """Return the digest that a model has as an initial adapter, that is, without optimiser momentum."""
         if not have_same_layout(template, source):
             raise InvalidDraftError(
-                "start_from", "other_layout", "its base model or adapter is not the task_template's"
+                "start_from", "other_layout", "its base model or adapter differs from the template's"
             )
         self._require_stored("start_from", model, source.parent_manifest.file_bytes)
         if source.parent_manifest == source.manifest:
@@ -188,7 +202,7 @@ class DraftService:
             yield from source.manifest.extract_from(source.parent_manifest, chunks)
 
     def _check_name(self, unit: UnitOfWork, name: str, terms: Terms | None) -> InvalidDraftError | None:
-        """A name belongs to a task on chain, or to an order under way; the same order again is no fault."""
+        """Return an error if a task, or a different pending action, already uses the name."""
         for digest in [digest for digest, its in unit[SpecRepository].names().items() if its == name]:
             if tasks := unit[ProjectionRepository].find_tasks_by_spec(digest):
                 return InvalidDraftError("name", "taken", f"task {tasks[0].task} has this name")
@@ -203,7 +217,10 @@ class DraftService:
 
 
 def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
-    """For the worker: note the purpose of tasks that came with a finished spec, and task_template what is new."""
+    """Index the purpose of tasks that were created from a ready-made spec, and add new task templates.
+
+    A spec becomes a template if no template has its base model and initial adapter yet.
+    """
     with database.read() as unit:
         unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
     for digest in unread:
@@ -212,7 +229,7 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
         except _UNUSABLE:
             spec = None
         except (Unavailable, OSError) as error:
-            logger.warning("a task's spec is read later: %s", error)
+            logger.warning("cannot read a task spec, will retry: %s", error)
             return
         with database.write() as unit:
             task_templates = unit[SpecRepository].task_templates()

@@ -1,1 +1,1 @@
-"""How a network comes in."""
+"""Enrolment of new networks."""

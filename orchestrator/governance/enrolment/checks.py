@@ -1,7 +1,7 @@
-"""How a network comes in: an invite, one statement that binds its keys, the council's word.
+"""Validation of invites and enrolment statements.
 
-An invite is used up by the statement that it let in. A statement is kept as it was signed and never replaced:
-whoever wants to say something else needs another invite.
+An invite can be used for one statement. The statement is stored as signed and never replaced; to change it, a
+network needs a new invite.
 """
 
 from contracts.api.enrolment import EnrolmentResponse
@@ -13,16 +13,22 @@ from orchestrator.governance.enrolment.tables import InviteRecord
 
 
 def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:
-    """An invite that lets a statement in now. Raises Unauthenticated, NotAllowed, Conflict."""
+    """Return the invite if it can be used now.
+
+    Raises:
+        Unauthenticated: The invite is unknown.
+        Conflict: It has already been used.
+        NotAllowed: It has expired.
+    """
     if invite is None:
-        raise Unauthenticated("nobody gave out this invite", code="invite_unknown")
+        raise Unauthenticated("unknown invite; ask the consortium's admin for one", code="invite_unknown")
     if invite.enrolment is not None:
         raise Conflict(
-            f"the invite let enrolment {invite.enrolment} in already; ask for another one", code="invite_used"
+            f"the invite was used for enrolment {invite.enrolment}; ask for a new one", code="invite_used"
         )
     if now_unix_s >= invite.expires_unix_s:
         raise NotAllowed(
-            f"the invite was good until {invite.expires_unix_s}; ask for another one", code="invite_expired"
+            f"the invite expired at {invite.expires_unix_s}; ask for a new one", code="invite_expired"
         )
     return invite
 
@@ -35,13 +41,20 @@ def check_statement(
     others: list[EnrolmentResponse],
     accepted: SignatureClaim | None = None,
 ) -> None:
-    """Refuse a statement that is not this invite's, not by its account, or that takes another's key.
+    """Check that an enrolment statement matches its invite, is signed, and uses no other network's key.
+
+    Args:
+        invite: The invite that the network presented.
+        statement: The network's name and keys.
+        signature: EIP-712 signature by the node's account.
+        domain: EIP-712 domain of the registry contract.
+        others: All existing enrolments.
+        accepted: A signature that the node's contract wallet has already accepted (ERC-1271), if any.
 
     Raises:
-        UnprocessableError: it names another network or invite.
-        UnprovenSignatureError: the node's account did not sign it for this registry, nor has its contract
-            ``accepted`` it.
-        Conflict: account, signing key, Flower key or certificate are in an enrolment that stands.
+        UnprocessableError: The statement names another network or invite.
+        UnprovenSignature: The signature is not the node's.
+        Conflict: A pending or approved enrolment has the same name, key or certificate.
     """
     if statement.invite != invite.digest:
         raise UnprocessableError("the statement was signed for another invite", code="foreign_invite")

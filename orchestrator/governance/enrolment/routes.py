@@ -1,4 +1,4 @@
-"""Enrolment: an admin invites, a network hands in its statement, the council admits it by an order."""
+"""REST endpoints for enrolment: an admin invites, the network applies, and the council admits it."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -18,7 +18,7 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=AuthenticatedRoute)
 open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=OpenRoute)
-"""For those who have no token yet: the invite in the body is what they show."""
+"""Needs no API token: the invite in the request body is the credential."""
 
 _ENROLMENTS = Listing("enrolments", (int,))
 
@@ -29,7 +29,7 @@ _MAX_TTL_S = 30 * 24 * _HOUR_S
 
 
 class InviteRequest(Body):
-    """Whom to invite."""
+    """The network to invite, its group, and how long the invite is valid."""
 
     network: NetworkName
     group: Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
@@ -37,7 +37,7 @@ class InviteRequest(Body):
 
 
 class EnrolmentRequest(Body):
-    """A network's statement, and the invite that lets it in."""
+    """A network's signed enrolment statement and its invite secret."""
 
     invite: Annotated[str, Field(min_length=1, max_length=200)]
     message: Enrolment
@@ -45,20 +45,20 @@ class EnrolmentRequest(Body):
 
 
 class ApprovalRequest(Body):
-    """The six groups of five digits that the network has read out; null where they were not compared."""
+    """The check number (six groups of five digits) read out by the network, or null to skip the check."""
 
     check_number: Annotated[str, Field(max_length=100)] | None = None
 
 
 class RefusalRequest(Body):
-    """Why not."""
+    """The reason for refusing an enrolment."""
 
     reason: Annotated[str, Field(min_length=1, max_length=500), WithoutNull]
 
 
 @open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
 def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentResponse:
-    """Hand in a statement that binds a network's keys; the same again changes nothing."""
+    """Submit the signed statement that binds a network to its keys. Idempotent."""
     return services[EnrolmentService].enrol(request.invite, request.message, request.signature)
 
 
@@ -69,7 +69,7 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentRespon
     dependencies=[Depends(holds_a_secret)],
 )
 def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteResponse:
-    """Make an invite that lets one statement of one network in."""
+    """Create a single-use invite for a network."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
 
 
@@ -77,13 +77,13 @@ def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Call
 def list_enrolments(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[EnrolmentResponse]:
-    """All enrolments, oldest first."""
+    """List all enrolments, oldest first."""
     return _ENROLMENTS.response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")
 def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentResponse:
-    """One enrolment, its statement and signature as they came."""
+    """Get an enrolment with its original statement and signature."""
     return services[EnrolmentService].get(enrolment)
 
 
@@ -91,7 +91,7 @@ def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
 def approve_enrolment(
     enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller, request: ApprovalRequest | None = None
 ) -> EnrolmentDecisionResponse:
-    """Draft the council's order that admits the network's node."""
+    """Approve an enrolment, and draft the governance action that admits its node."""
     return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
@@ -99,7 +99,7 @@ def approve_enrolment(
 def end_enrolment(
     enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
 ) -> EnrolmentDecisionResponse:
-    """Draft the council's order that dismisses the node; the network may come again with another invite."""
+    """Draft the governance action that dismisses the node. The network can rejoin with a new invite."""
     return services[EnrolmentService].end(enrolment)
 
 
@@ -107,5 +107,5 @@ def end_enrolment(
 def refuse_enrolment(
     enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesOfApp, _: Caller
 ) -> EnrolmentResponse:
-    """Say no, and why; the statement is kept."""
+    """Refuse an enrolment. Its statement is kept."""
     return services[EnrolmentService].refuse(enrolment, request.reason)

@@ -1,4 +1,4 @@
-"""Enrolment of networks: an admin invites, the network names its keys, the council admits it by an order."""
+"""Enrolment of networks: an admin invites, the network submits its keys, and the council admits it."""
 
 import hashlib
 import re
@@ -39,18 +39,18 @@ _response = EnrolmentResponse.model_validate
 
 
 class WrongCheckNumberError(UnprocessableError):
-    """What was read out is not the check number; ``groups`` are those that differ, from 1."""
+    """The check number does not match. `groups` lists the differing groups, counted from 1."""
 
     code = "wrong_check_number"
 
     def __init__(self, groups: list[int]) -> None:
-        super().__init__(f"the check number differs in the groups {groups}: misheard, or other people's keys")
+        super().__init__(f"the check number differs in the groups {groups}: a typo, or someone else's keys")
         self.groups = groups
 
 
 @dataclass(frozen=True)
 class EnrolmentService:
-    """Invites, statements and decisions."""
+    """Creates invites, receives enrolment statements, and records the admin's decisions."""
 
     database: Database
     deployment: Deployment
@@ -59,10 +59,16 @@ class EnrolmentService:
     actions: GovernanceActionService
 
     def invite(self, caller: Principal, network: str, group: int, ttl_s: int) -> InviteResponse:
-        """A new invite and its secret, which nobody sees again.
+        """Create an invite. Its secret is returned only by this call.
+
+        Args:
+            caller: The admin who invites. Revoking that credential also revokes the unused invite.
+            network: Name of the network.
+            group: Group that the network's node will join.
+            ttl_s: Seconds until the invite expires.
 
         Raises:
-            Conflict: a node has the network's name.
+            Conflict: A node already has this name.
         """
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
@@ -74,12 +80,14 @@ class EnrolmentService:
         return InviteResponse.from_source(record, secret=secret)
 
     def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentResponse:
-        """Keep a network's statement until an admin decides; the same again changes nothing.
+        """Store a network's statement for an admin to decide on. Idempotent.
 
-        Raises:
-            Unauthenticated, NotAllowed, Conflict: as ``check_invite``.
-            UnprocessableError, BadSignature, Conflict: as ``check_statement``.
-            TooManyRequests, Unavailable: as ``SignatureService.settle``.
+        Raises the errors of `check_invite` and `check_statement`.
+
+        Args:
+            secret: The invite's secret.
+            statement: The network's name and keys.
+            signature: EIP-712 signature by the node's account.
         """
         return self.signatures.run_verified(
             lambda accepted: self._enrol(secret, statement, signature, accepted)
@@ -113,25 +121,28 @@ class EnrolmentService:
             return _response(record)
 
     def list(self, after: Key | None, limit: int) -> Page[EnrolmentResponse]:
-        """Enrolments, oldest first."""
+        """Return one page of enrolments, oldest first."""
         with self.database.read() as unit:
             return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_response)
 
     def get(self, enrolment: int) -> EnrolmentResponse:
-        """One enrolment. Raises NotFound."""
+        """Return one enrolment, or raise `NotFound`."""
         with self.database.read() as unit:
             return _response(_record(unit, enrolment))
 
     def approve(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
-        """Name the node, and draft its admission unless it is admitted already.
+        """Approve an enrolment, name its node, and draft the admission unless it is already admitted.
 
-        Again, it changes nothing, unless the order has expired.
+        Repeating the call drafts a new action only if the first one has expired.
+
+        Args:
+            enrolment: Enrolment id.
+            check_number: The number that the network read out, to compare with its statement.
 
         Raises:
-            NotFound: there is no such enrolment.
-            WrongCheckNumberError: one is given, and is not the statement's.
-            Conflict: it was refused.
-            Conflict: the node was admitted otherwise, or another one has the name.
+            NotFound: The enrolment does not exist.
+            WrongCheckNumberError: The check number does not match.
+            Conflict: The enrolment was refused, the node was admitted with other keys, or its name is taken.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -147,7 +158,12 @@ class EnrolmentService:
             return EnrolmentDecisionResponse(enrolment=_response(record), action=action)
 
     def end(self, enrolment: int) -> EnrolmentDecisionResponse:
-        """Free the network's name and keys, and draft the node's dismissal. Raises NotFound, Conflict."""
+        """Release the network's name and keys, and draft the dismissal of its node.
+
+        Raises:
+            NotFound: The enrolment does not exist.
+            Conflict: It was never approved, or its admission is still pending.
+        """
         with self.database.write() as unit:
             record = _record(unit, enrolment)
             if record.status not in ("approved", "ended"):
@@ -161,11 +177,11 @@ class EnrolmentService:
             return EnrolmentDecisionResponse(enrolment=_response(record), action=action)
 
     def refuse(self, enrolment: int, reason: str) -> EnrolmentResponse:
-        """Say no; the statement is kept, and its keys may come again with another invite.
+        """Refuse an enrolment. The network can apply again with the same keys and a new invite.
 
         Raises:
-            NotFound: there is no such enrolment.
-            Conflict: it was approved or refused before.
+            NotFound: The enrolment does not exist.
+            Conflict: It has already been decided.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -176,7 +192,10 @@ class EnrolmentService:
 
 
 def invite_digest(secret: str) -> str:
-    """What is kept of an invite, and what the network signs; 256 random bits need no slow hash."""
+    """Return the SHA-256 of an invite's secret, which the hub stores and the network signs.
+
+    The secret has 256 random bits, so it needs no slow password hash.
+    """
     return "0x" + hashlib.sha256(secret.encode(errors="replace")).hexdigest()
 
 

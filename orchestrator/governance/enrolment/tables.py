@@ -1,4 +1,4 @@
-"""The tables of enrolment."""
+"""Database tables for invites and enrolments."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from orchestrator.identity.tables import DerivedRecord
 
 
 class EnrolmentRecord(Record):
-    """A statement, as it was signed, and what became of it."""
+    """A signed enrolment statement and its status."""
 
     __tablename__ = "enrolments"
 
@@ -27,7 +27,7 @@ class EnrolmentRecord(Record):
 
 
 class InviteRecord(DerivedRecord):
-    """An invite; its secret is with the network alone, and ``digest`` is the secret's SHA-256."""
+    """An invite. The hub stores only `digest`, the SHA-256 of its secret."""
 
     __tablename__ = "enrolment_invites"
 
@@ -40,4 +40,4 @@ class InviteRecord(DerivedRecord):
     enrolment: Mapped[int | None] = mapped_column(
         BigInteger, ForeignKey("enrolments.id"), unique=True, default=None
     )
-    """What it let in."""
+    """The enrolment that used the invite, if any."""

@@ -1,1 +1,1 @@
-"""Nodes, and what their networks declare of themselves."""
+"""Member nodes, and what their networks report: policies, site status and consent withdrawals."""

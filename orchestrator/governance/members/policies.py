@@ -1,7 +1,7 @@
-"""What a network declares of itself at the hub: the policy that its approvals name by digest.
+"""Versioned network policies.
 
-Nobody else may declare it, the consortium's admin neither. A policy is kept in every version that there was,
-so that an approval on chain can be read with the document that its digest stands for.
+Only a network's operator can publish its policy; the consortium's admin cannot. On-chain approvals refer to a
+policy by digest, so the hub keeps old versions to resolve those digests.
 """
 
 from collections.abc import Iterable
@@ -28,32 +28,44 @@ from orchestrator.web.access.principal import Principal
 MAX_POLICY_BYTES = 1 << 16
 MAX_POLICY_LEVELS = 32
 MAX_POLICY_VERSIONS = 100
-"""Of each network, beside those that it approved tasks under."""
+"""Versions kept per network, in addition to those that an approval refers to."""
 
 
 NO_POLICY = "none"
-"""The version of a policy that was never declared."""
+"""The entity tag for a network that has not published a policy."""
 
 
 @dataclass(frozen=True)
 class PolicyService:
-    """Reads and replaces what networks declare; ``expected`` names the versions that a change may meet."""
+    """Reads and publishes network policies."""
 
     database: Database
     clock: Clock
 
     def policy(self, caller: Principal, node: str) -> PolicyVersion:
-        """A network's policy as it is now. Raises NotAllowed, NotFound."""
+        """Return a network's current policy.
+
+        Raises:
+            NotAllowed: The caller operates another network.
+            NotFound: The node is unknown, or has no policy.
+        """
         permissions.require_node(caller, node)
         with self.database.read() as unit:
             require_node(unit, node)
             newest = _newest_policy(unit, node)
         if newest is None:
-            raise NotFound(f"{node} has declared no policy")
+            raise NotFound(f"{node} has not published a policy")
         return newest
 
     def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
-        """The versions of a network's policy, oldest first. Raises NotAllowed, NotFound."""
+        """Return one page of a network's policy versions, oldest first.
+
+        Args:
+            caller: The authenticated caller; operators can read only their own network.
+            node: The network's node address.
+            after: Pagination key to start after.
+            limit: Page size.
+        """
         permissions.require_node(caller, node)
         with self.database.read() as unit:
             require_node(unit, node)
@@ -62,12 +74,19 @@ class PolicyService:
     def publish_policy(
         self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None
     ) -> PolicyVersion:
-        """Keep a new version of a network's policy; the same document again changes nothing.
+        """Store a new version of a network's policy. Publishing the current document again is a no-op.
+
+        Args:
+            caller: Must be the network's operator.
+            node: The network's node address.
+            document: The policy, as any JSON object.
+            expected: Policy digests from the `If-Match` header, or None for no precondition.
 
         Raises:
-            NotAllowed: somebody else asks. NotFound: it was never admitted.
-            UnprocessableError: the document has no canonical form, is too long, or too deep.
-            PreconditionFailed: the policy was changed meanwhile.
+            NotAllowed: The caller is not the network's operator.
+            NotFound: The node was never admitted.
+            UnprocessableError: The document is too large, too deeply nested, or not valid for RFC 8785.
+            PreconditionFailed: The policy has changed since the caller read it.
         """
         require_operator(caller, node)
         canonical = _canonical(document)
@@ -92,10 +111,10 @@ class PolicyService:
 
 
 def require_operator(principal: Principal, node: str) -> None:
-    """Raises NotAllowed unless the principal operates the node."""
+    """Raise `NotAllowed` unless the principal is the operator of this node."""
     if principal.role != "operator" or principal.node != node:
         raise NotAllowed(
-            f"only the operator of {node} declares this, with an operator's token", code="not_the_operator"
+            f"only the operator of {node} may do this; use an operator's token", code="not_the_operator"
         )
 
 
@@ -118,7 +137,7 @@ def _canonical(document: dict[str, Any]) -> bytes:
 
 
 def _check_levels(document: dict[str, Any]) -> None:
-    """Refuse what is nested so deep that those who read it would give up."""
+    """Reject nesting that is deep enough to break a reader's JSON parser."""
     level: list[Any] = [document]
     for _ in range(MAX_POLICY_LEVELS):
         level = [part for value in level for part in _parts(value)]

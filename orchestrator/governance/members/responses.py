@@ -1,4 +1,4 @@
-"""Nodes as the API and the pages show them."""
+"""Converts projected node state into API responses."""
 
 from contracts.api.nodes import NodeResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -7,5 +7,11 @@ from orchestrator.database import UnitOfWork
 
 
 def build_node_response(unit: UnitOfWork, node: NodeState, name: str | None) -> NodeResponse:
-    """What may be shown of a node."""
+    """Build the response for a node.
+
+    Args:
+        unit: Database transaction, used to determine finality.
+        node: The node's projected state.
+        name: Its display name, if any.
+    """
     return NodeResponse.from_source(node, final=unit[ProjectionRepository].is_final(node), name=name)

@@ -1,4 +1,4 @@
-"""Nodes: who takes part, and with which keys."""
+"""REST endpoints for nodes and their signing keys."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -35,7 +35,7 @@ _NODES = Listing("nodes", (str,))
 
 
 class NodeRequest(Body):
-    """A node to admit. ``group`` is shared by sister networks."""
+    """A node to admit. Networks with the same owner share a `group`."""
 
     node: Address
     signer: Address
@@ -44,7 +44,7 @@ class NodeRequest(Body):
 
 
 class SignatureCheckRequest(Body):
-    """What a node is to have signed, as the digest that keys sign."""
+    """A signature and the digest that it is claimed to sign."""
 
     digest: Digest
     signature: Signature
@@ -52,7 +52,7 @@ class SignatureCheckRequest(Body):
 
 @router.get("")
 def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeResponse]:
-    """All nodes ever admitted, by address."""
+    """List all nodes that were ever admitted, by address."""
     (after,) = paging.after(_NODES) or ("",)
     with services.database.read() as unit:
         names = unit[NameRepository].names()
@@ -63,7 +63,7 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
 def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
-    """Draft the council's order that admits a node. The same request again changes nothing."""
+    """Draft the governance action that admits a node. Idempotent."""
     return services[GovernanceActionService].admit(
         Admit(**request.model_dump(exclude={"name"})), request.name
     )
@@ -71,19 +71,19 @@ def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> Gove
 
 @router.get("/{node}")
 def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
-    """One node."""
+    """Get a node."""
     with services.database.read() as unit:
         return build_node_response(unit, require_node(unit, node), unit[NameRepository].names().get(node))
 
 
-# What a node signs is proof enough; still, an operator speaks for its own node only.
+# The signature alone authorises these calls, but an operator may still act only for its own node.
 
 
 @router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
 def rotate_signer(
     node: NodeInPath, call: RelayRotation, services: ServicesOfApp, caller: Caller
 ) -> IntentResponse:
-    """Relay the replacement of a node's signing key."""
+    """Relay the rotation of a node's signing key to the chain."""
     permissions.require_node(caller, node)
     return build_intent_response(services[MessageService].relay_rotation(node, call))
 
@@ -92,6 +92,6 @@ def rotate_signer(
 def check_signature(
     node: NodeInPath, request: SignatureCheckRequest, services: ServicesOfApp, _: Caller
 ) -> SignatureCheckResponse:
-    """Ask the chain whether a node's signing key, which may be a contract, has signed something."""
+    """Check whether a signature is valid for a node's signer, which may be a contract wallet."""
     is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)
     return SignatureCheckResponse(is_accepted=is_accepted)

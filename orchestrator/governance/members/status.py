@@ -1,4 +1,4 @@
-"""How a network's sites are, and what left those that say it. Nobody can check the network's word."""
+"""Site status and egress summaries, as networks report them. The hub cannot verify these reports."""
 
 from collections import Counter, defaultdict
 from dataclasses import dataclass
@@ -23,13 +23,23 @@ NO_STATUS = NetworkStatusResponse(last_contact_unix_s=None, certificate_expires_
 
 @dataclass(frozen=True)
 class StatusService:
-    """Takes what networks declare. The same again is no change: no audit row, and no event."""
+    """Stores status reports. An unchanged report creates no audit row and no event."""
 
     database: Database
     clock: Clock
 
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
-        """Replace a network's status. Raises NotAllowed, NotFound."""
+        """Replace a network's site status.
+
+        Args:
+            caller: Must be the network's operator.
+            node: The network's node address.
+            status: All of its sites; sites that are left out are deleted.
+
+        Raises:
+            NotAllowed: The caller is not the network's operator.
+            NotFound: The node was never admitted.
+        """
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -63,19 +73,30 @@ class StatusService:
     def report_egress(
         self, caller: Principal, node: str, name: str, summary: EgressSummary
     ) -> SiteEgressResponse:
-        """Replace the summary of a declared site. Raises NotAllowed, NotFound."""
+        """Replace a site's egress summary.
+
+        Args:
+            caller: Must be the network's operator.
+            node: The network's node address.
+            name: Name of a site in the network's status report.
+            summary: The site's summary of its egress log.
+
+        Raises:
+            NotAllowed: The caller is not the network's operator.
+            NotFound: The network has not reported this site.
+        """
         require_operator(caller, node)
         with self.database.write() as unit:
             site = unit.get(Site, (node, name))
             if site is None:
-                raise NotFound(f"{node} has declared no site {name}")
+                raise NotFound(f"{node} has not reported a site named {name}")
             if site.summary != (text := summary.model_dump_json()):
                 site.summary, site.summary_unix_s = text, self.clock.now_unix_s()
             return SiteEgressResponse.from_source(summary, site=name, reported_unix_s=site.summary_unix_s)
 
 
 def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
-    """By node, of all that were ever heard, or of one; sites by name. Two statements."""
+    """Return the last reported status of one network or of all, keyed by node address."""
     only = {} if node is None else {"node": node}
     sites = defaultdict(list)
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
@@ -87,7 +108,7 @@ def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, Networ
 
 
 def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
-    """The summaries of those sites of a network that share one, by name. One statement."""
+    """Return the egress summaries that a network's sites share, sorted by site name."""
     query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
     return [
         SiteEgressResponse.from_source(
@@ -99,7 +120,11 @@ def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
 
 
 def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse]:
-    """Of each network that ever approved a task, for all roles. Three statements. Raises NotFound."""
+    """Return the privacy budget spent on a task by each network that ever approved it.
+
+    Raises:
+        NotFound: The task does not exist.
+    """
     digest = require_task(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()
     reported: dict[str, list[TaskEgress]] = defaultdict(list)

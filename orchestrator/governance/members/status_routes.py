@@ -1,4 +1,4 @@
-"""What a network declares of itself: its sites, what left them, and its policy in every version."""
+"""REST endpoints for a network's site status, egress summaries and policy."""
 
 from typing import Annotated, Any
 
@@ -23,14 +23,14 @@ router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route
 
 
 class PolicyRequest(Body):
-    """A policy: any JSON object that the network's hospitals obey; the hub reads nothing into it."""
+    """A network's policy: any JSON object. The hub stores it without interpreting it."""
 
     document: dict[str, Any]
 
 
 @router.get("/sites")
 def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusResponse:
-    """A network's sites, by name, and what ails them; an operator sees those of its own network."""
+    """List a network's sites and their problems. Operators can read only their own network."""
     permissions.require_node(caller, node)
     with services.database.read() as unit:
         require_node(unit, node)
@@ -41,7 +41,7 @@ def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> Net
 def report_sites(
     node: NodeInPath, request: NetworkStatus, services: ServicesOfApp, caller: Caller
 ) -> NetworkStatusResponse:
-    """Replace the status of the operator's own network; a running node does it by itself."""
+    """Replace the site status of the operator's own network. A running node does this automatically."""
     return services[StatusService].report(caller, node, request)
 
 
@@ -49,7 +49,7 @@ def report_sites(
 def list_egress(
     node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
 ) -> ListPage[SiteEgressResponse]:
-    """What left those sites of a network that say it, by name; an operator sees its own network's."""
+    """List the egress summaries that a network's sites share. Operators can read only their own network."""
     permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
     with services.database.read() as unit:
@@ -63,12 +63,12 @@ def list_egress(
 @router.put("/sites/{site}/egress")
 def report_egress(
     node: NodeInPath,
-    site: Annotated[Name, Path(description="a site that the network has declared")],
+    site: Annotated[Name, Path(description="a site that the network has reported")],
     request: EgressSummary,
     services: ServicesOfApp,
     caller: Caller,
 ) -> SiteEgressResponse:
-    """Replace the summary of what left a site of the operator's own network."""
+    """Replace the egress summary of one site in the operator's own network."""
     return services[StatusService].report_egress(caller, node, site, request)
 
 
@@ -76,7 +76,7 @@ def report_egress(
 def get_policy(
     node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller
 ) -> PolicyResponse:
-    """A network's policy as it is now."""
+    """Get a network's current policy."""
     policy = services[PolicyService].policy(caller, node)
     response.headers["ETag"] = entity_tag(policy.digest)
     return PolicyResponse.model_validate(policy)
@@ -91,7 +91,7 @@ def publish_policy(
     caller: Caller,
     expected: ExpectedVersions,
 ) -> PolicyResponse:
-    """Declare a new version of the policy of the operator's own network; earlier ones stay readable."""
+    """Publish a new version of the operator's own network policy. Earlier versions stay readable."""
     policy = services[PolicyService].publish_policy(caller, node, request.document, expected)
     response.headers["ETag"] = entity_tag(policy.digest)
     return PolicyResponse.model_validate(policy)
@@ -101,7 +101,7 @@ def publish_policy(
 def list_policies(
     node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
 ) -> ListPage[PolicyResponse]:
-    """Every version of a network's policy, oldest first."""
+    """List all versions of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
     page = services[PolicyService].policies(caller, node, paging.after(listing), paging.limit)
     return listing.response(page.shown_as(PolicyResponse.model_validate))

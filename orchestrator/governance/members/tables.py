@@ -1,4 +1,4 @@
-"""The tables of what networks declare of themselves."""
+"""Database tables for site status, policies and consent withdrawals."""
 
 import json
 from typing import Any
@@ -12,7 +12,7 @@ from orchestrator.database.base import Address, DigestText, Record, RowNumber
 
 
 class Contact(Record):
-    """When a network last declared its status. That alone is no change; whoever changes more says so."""
+    """The time of a network's last status report. Updating it alone is not an audited change."""
 
     __tablename__ = "contacts"
     is_state = False
@@ -23,7 +23,7 @@ class Contact(Record):
 
 
 class Site(Record):
-    """A hospital of a network, as the network names it; ``summary`` is an ``EgressSummary`` as JSON."""
+    """A hospital, as its network reported it. `summary` is an `EgressSummary` as JSON."""
 
     __tablename__ = "sites"
 
@@ -37,7 +37,7 @@ class Site(Record):
 
 
 class Withdrawal(Record):
-    """A withdrawal of consent, and what was done about it."""
+    """A withdrawal of consent and its remedy."""
 
     __tablename__ = "withdrawals"
 
@@ -54,7 +54,7 @@ class Withdrawal(Record):
 
 
 class PolicyVersion(Record):
-    """A network's policy as it was at a time; ``digest`` is the SHA-256 of its canonical JSON."""
+    """One version of a network's policy. `digest` is the SHA-256 of its canonical JSON."""
 
     __tablename__ = "policies"
 
@@ -66,5 +66,5 @@ class PolicyVersion(Record):
 
     @property
     def document(self) -> Any:
-        """The policy itself."""
+        """The parsed policy."""
         return json.loads(self.canonical)

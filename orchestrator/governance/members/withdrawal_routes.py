@@ -1,4 +1,4 @@
-"""Withdrawals of consent, and the privacy that a task has spent. An operator has its own network's."""
+"""REST endpoints for consent withdrawals and spent privacy budget."""
 
 from http import HTTPStatus
 from typing import Annotated, Self
@@ -28,7 +28,7 @@ _Positive = Annotated[NonNegativeInt, Field(ge=1)]
 
 
 class WithdrawalRequest(Body):
-    """So many records were withdrawn that the network trained on from this round on. It names no person."""
+    """The number of withdrawn records, and the first round that used them. It identifies no patient."""
 
     task: _Positive
     first_round: Annotated[StrictInteger, Field(ge=1, lt=1 << 32)]
@@ -36,14 +36,14 @@ class WithdrawalRequest(Body):
 
 
 class RemedyRequest(Body):
-    """``continued`` and ``retrained`` need the ``next_task``; ``kept`` has none, and needs a ``reason``."""
+    """A remedy. `continued` and `retrained` require `next_task`; `kept` requires `reason` instead."""
 
     remedy: Remedy
     next_task: _Positive | None = None
     reason: Annotated[str, Field(min_length=1, max_length=1000), WithoutNull] | None = None
 
     @model_validator(mode="after")
-    def _says_what_it_needs(self) -> Self:
+    def _check_required_fields(self) -> Self:
         if self.remedy == "kept" and (self.next_task is not None or not (self.reason or "").strip()):
             raise ValueError("kept needs a reason, and has no next_task")
         if self.remedy != "kept" and self.next_task is None:
@@ -55,7 +55,7 @@ class RemedyRequest(Body):
 def report_withdrawal(
     node: NodeInPath, request: WithdrawalRequest, services: ServicesOfApp, caller: Caller
 ) -> WithdrawalResponse:
-    """Declare that records of the operator's own network were withdrawn; the models that follow from them."""
+    """Report withdrawn records of the operator's own network. The response lists the affected models."""
     return services[WithdrawalService].report(caller, node, **request.model_dump())
 
 
@@ -63,7 +63,7 @@ def report_withdrawal(
 def list_withdrawals(
     services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
 ) -> ListPage[WithdrawalResponse]:
-    """Withdrawals, oldest first; an operator sees those of its own network."""
+    """List withdrawals, oldest first. Operators see only their own network's."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.database.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
@@ -72,7 +72,7 @@ def list_withdrawals(
 
 @router.get("/withdrawals/{withdrawal}")
 def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalResponse:
-    """One withdrawal, with the models that follow from it now."""
+    """Get a withdrawal, with the models that it currently affects."""
     with services.database.read() as unit:
         return load_withdrawal(unit, withdrawal, caller.node)
 
@@ -81,7 +81,7 @@ def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller)
 def record_remedy(
     withdrawal: _InPath, request: RemedyRequest, services: ServicesOfApp, _: Caller
 ) -> WithdrawalResponse:
-    """Record what was done about a withdrawal."""
+    """Record how a withdrawal was remedied."""
     return services[WithdrawalService].record_remedy(withdrawal, **request.model_dump())
 
 
@@ -89,6 +89,6 @@ def record_remedy(
 def list_privacy_spent(
     task: TaskInPath, services: ServicesOfApp, _: Caller
 ) -> ListPage[PrivacySpentResponse]:
-    """What each network's hospitals declare of their updates for a task; all on one page."""
+    """List the privacy budget that each network's hospitals report for a task. Not paginated."""
     with services.database.read() as unit:
         return ListPage(items=tuple(load_privacy_spent(unit, task)), next_cursor=None)

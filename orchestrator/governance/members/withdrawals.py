@@ -1,6 +1,6 @@
-"""Withdrawals of consent: a network declares one, the chain says what follows, an admin what was done.
+"""Withdrawals of patient consent: a network reports one, and an admin records the remedy.
 
-No lineage is stored: a task that goes on makes more models, and all of them follow.
+The affected models are derived from the chain on every read, because a running task keeps adding more.
 """
 
 from collections.abc import Sequence
@@ -24,12 +24,12 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.principal import Principal
 
 MAX_OPEN = 100
-"""Of one network, without a remedy."""
+"""Maximum number of withdrawals without a remedy, per network."""
 
 
 @dataclass(frozen=True)
 class WithdrawalService:
-    """Keeps withdrawals, and what was done about them."""
+    """Stores withdrawals and their remedies."""
 
     database: Database
     clock: Clock
@@ -37,7 +37,21 @@ class WithdrawalService:
     def report(
         self, caller: Principal, node: str, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
-        """Keep a network's withdrawal. Raises NotAllowed, NotFound, UnprocessableError, Conflict."""
+        """Store a network's withdrawal and return it with the affected models.
+
+        Args:
+            caller: Must be the network's operator.
+            node: The network's node address.
+            task: The task that used the records.
+            first_round: The first round that used them.
+            records: Number of withdrawn records.
+
+        Raises:
+            NotAllowed: The caller is not the network's operator.
+            NotFound: The round does not exist.
+            UnprocessableError: The network never approved the task.
+            Conflict: The network has too many withdrawals without a remedy.
+        """
         require_operator(caller, node)
         with self.database.write() as unit:
             require_round(unit, task, first_round)
@@ -52,7 +66,19 @@ class WithdrawalService:
     def record_remedy(
         self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
     ) -> WithdrawalResponse:
-        """Say what was done, in place of what was said before. Raises NotFound, UnprocessableError."""
+        """Record the remedy for a withdrawal, replacing an earlier one.
+
+        Args:
+            number: Withdrawal id.
+            remedy: Whether training continued from an unaffected model, was repeated, or the models were
+                kept.
+            next_task: The task that replaces the affected models, if any.
+            reason: The justification, if the models were kept.
+
+        Raises:
+            NotFound: The withdrawal or `next_task` does not exist.
+            UnprocessableError: `next_task` is not a later task, or starts from an affected model.
+        """
         with self.database.write() as unit:
             found = load_withdrawal(unit, number)
             if (found.remedy, found.next_task, found.reason) == (remedy, next_task, reason):
@@ -78,7 +104,16 @@ class WithdrawalService:
 
 
 def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
-    """One withdrawal; with ``node``, only one of that network. Raises NotFound."""
+    """Return one withdrawal with its affected models.
+
+    Args:
+        unit: Database transaction.
+        number: Withdrawal id.
+        node: If given, treat withdrawals of other networks as missing.
+
+    Raises:
+        NotFound: There is no such withdrawal.
+    """
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
         raise NotFound(f"there is no withdrawal {number}")
@@ -86,7 +121,7 @@ def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> W
 
 
 def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
-    """A network's newest, newest first."""
+    """Return a network's latest withdrawals, newest first."""
     query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
     return with_lineage(unit, unit.scalars(query).all())
 
@@ -94,10 +129,12 @@ def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalRespons
 def list_related_withdrawals(
     unit: UnitOfWork, *, digest: str | None = None, task: int | None = None
 ) -> list[WithdrawalResponse]:
-    """Those that a model follows from, or that a task has to do with; without either, all. Oldest first.
+    """Return the withdrawals related to a model or a task, oldest first; all of them without a filter.
 
-    A task has to do with those that were declared for it, that its models follow from, and that it is the
-    remedy of. At most five statements.
+    Args:
+        unit: Database transaction.
+        digest: Keep only withdrawals that affect this model.
+        task: Keep only withdrawals that were reported for this task, affect its models, or name it as remedy.
     """
     return [
         each
@@ -108,13 +145,13 @@ def list_related_withdrawals(
 
 
 def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
-    """The answers for some rows."""
+    """Build the responses for withdrawal rows, adding the models that each affects."""
     if not rows:
         return []
     chain = unit[ProjectionRepository]
     finals = chain.final_digests()
     tasks, sources = chain.tasks(), unit[SpecRepository].sources()
-    # A first adapter that was cut from a model stands for that model.
+    # An initial adapter that was extracted from a model counts as that model.
     cut = {
         each.terms.initial_adapter_digest: sources.get(each.terms.spec_digest)
         for each in tasks

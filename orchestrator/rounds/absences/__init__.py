@@ -1,1 +1,1 @@
-"""Who did not take part in a round, and why."""
+"""Nodes that were drawn for a round but did not take part, and why."""

@@ -1,6 +1,6 @@
-"""Who did not take part in a round, and why, in words for people.
+"""Explains absences in plain language.
 
-The chain says who was drawn and handed nothing in; the coordinator, which asked them, notes what kept them.
+The chain shows which drawn nodes submitted nothing. The round coordinator reports the cause.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,7 +15,7 @@ from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.tables import AbsenceNote
 
 WORKING_PHASES = (Phase.TRAINING, Phase.OPENING, Phase.COMMITTING, Phase.REVEALING, Phase.ATTESTING)
-"""The phases in which nodes hand something in."""
+"""The phases in which nodes submit messages."""
 
 _CHECK_STATUS = 'Its operator finds the cause with "collegium node status".'
 _EXPLANATIONS = {
@@ -23,9 +23,9 @@ _EXPLANATIONS = {
         "its node is not connected to the hub",
         'Its operator checks that "collegium node start" runs and reaches the hub.',
     ),
-    AbsenceReason.NO_REPLY: ("its node was asked and gave no answer", _CHECK_STATUS),
+    AbsenceReason.NO_REPLY: ("its node did not reply", _CHECK_STATUS),
     AbsenceReason.NODE_FAILED: ("its node failed", _CHECK_STATUS),
-    AbsenceReason.INNER_FAILED: ("the work failed inside the network", _CHECK_STATUS),
+    AbsenceReason.INNER_FAILED: ("the job failed inside the network", _CHECK_STATUS),
     AbsenceReason.TOO_LATE: (
         "its hospitals were not done in time",
         "Longer phases in the next task, or fewer steps, help if this happens again.",
@@ -35,7 +35,7 @@ _EXPLANATIONS = {
         'The network decides: its operator sees the rule with "collegium node status".',
     ),
     AbsenceReason.NOT_APPROVED: (
-        "the network has not approved the task, or took its approval back",
+        "the network has not approved the task, or revoked its approval",
         'Its operator approves with "collegium node approve".',
     ),
     AbsenceReason.CHAIN_UNAVAILABLE: (
@@ -43,7 +43,7 @@ _EXPLANATIONS = {
         "Its operator checks rpc_url in its node.toml.",
     ),
     AbsenceReason.HUB_UNAVAILABLE: (
-        "its node could not get the round's files from the hub, or give its own",
+        "its node could not download the round's artifacts from the hub, or upload its own",
         'Its operator sees why with "collegium node status"; the fault may be the hub\'s.',
     ),
     AbsenceReason.WRONG_KEY: (
@@ -51,26 +51,33 @@ _EXPLANATIONS = {
         'Its operator compares the keys with "collegium node status".',
     ),
     AbsenceReason.SIGNER_UNAVAILABLE: (
-        "the process that holds its signing key does not answer",
+        "the process that holds its signing key does not respond",
         'Its operator starts "collegium node start" again.',
     ),
     AbsenceReason.REPLY_REJECTED: (
         "what its node sent breaks a rule of the protocol",
-        "Its operator checks that node and hub are of one version.",
+        "Its operator checks that node and hub run the same version.",
     ),
     AbsenceReason.REFUSED: ("its node refused", _CHECK_STATUS),
 }
-_UNKNOWN = ("nothing came, and the hub does not know why", _CHECK_STATUS)
+_UNKNOWN = ("nothing arrived, and the cause is unknown", _CHECK_STATUS)
 
 
 def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
-    """The notes of a task's rounds from ``first`` to ``last``."""
+    """Return the absence causes that the coordinator reported for a range of rounds.
+
+    Args:
+        unit: Database transaction.
+        task: Task number.
+        first: First round number.
+        last: Last round number, inclusive.
+    """
     query = select(AbsenceNote).where(AbsenceNote.task == task, AbsenceNote.round.between(first, last))
     return unit.scalars(query).all()
 
 
 def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
-    """Who missed a phase that is over, and who is kept from the present one; by phase."""
+    """List the nodes that missed a finished phase or are blocked in the current one, by phase."""
     return tuple(
         absence
         for phase in WORKING_PHASES
@@ -97,7 +104,7 @@ def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> 
 
 
 def _is_over(state: RoundState, phase: Phase) -> bool:
-    """Whether it is too late for the phase; a round that is aborted before a deadline cuts a phase short."""
+    """Return whether the phase has ended. A phase cut short by an abort does not count."""
     if phase < state.last_open_phase:
         return True
     return state.phase.closed and state.phases[-1].started_unix_s > state.deadline_unix_s

@@ -1,4 +1,4 @@
-"""What the coordinator notes of nodes that do not answer, and who did not take part in a round."""
+"""REST endpoints for reading and reporting absences."""
 
 from typing import Annotated
 
@@ -28,7 +28,7 @@ _MAX_DRAWN = 256
 
 
 class AbsenceNoteBody(Body):
-    """What kept a node, and since when."""
+    """Why a node has not submitted its message, and since when."""
 
     node: Address
     reason: AbsenceReason
@@ -36,7 +36,7 @@ class AbsenceNoteBody(Body):
 
 
 class AbsenceNotes(Body):
-    """All notes of a phase, one for a node."""
+    """All absences in one phase, at most one per node."""
 
     items: Annotated[tuple[AbsenceNoteBody, ...], Field(max_length=_MAX_DRAWN)]
 
@@ -52,7 +52,7 @@ class AbsenceNotes(Body):
 def list_absences(
     task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller
 ) -> AbsenceList:
-    """Who did not hand in what a phase asked of it, or cannot at the moment, and why; by phase."""
+    """List the nodes that missed a phase of the round or are currently blocked, with the cause."""
     with services.database.read() as unit:
         return _absent(unit, require_round(unit, task, round_number))
 
@@ -61,12 +61,12 @@ def list_absences(
 def report_absences(
     task: TaskInPath,
     round_number: RoundInPath,
-    phase: Annotated[WorkingPhase, Path(description="the phase in which they have not answered")],
+    phase: Annotated[WorkingPhase, Path(description="the phase that the nodes have not completed")],
     request: AbsenceNotes,
     services: ServicesOfApp,
     _: Caller,
 ) -> AbsenceList:
-    """Replace what the coordinator notes of the nodes that have not answered in a phase."""
+    """Replace the absences that the round coordinator reported for a phase."""
     number = Phase[phase.upper()].value
     notes = [
         AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items

@@ -1,4 +1,4 @@
-"""The table of notes of who did not answer."""
+"""Database table for the causes of absences."""
 
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
@@ -7,7 +7,7 @@ from orchestrator.database.base import Address, Record
 
 
 class AbsenceNote(Record):
-    """What kept a drawn node in a phase of a round, and since when, as the coordinator saw it."""
+    """Why a drawn node has not completed a phase, as reported by the round coordinator."""
 
     __tablename__ = "absence_notes"
 

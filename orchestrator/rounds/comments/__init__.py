@@ -1,1 +1,1 @@
-"""What people say about a task or a fault: a refusal, an explanation, a ruling."""
+"""Comments on tasks and faults: a network's refusal or explanation, and an admin's ruling."""

@@ -1,4 +1,4 @@
-"""Remarks: a network declines a task or explains a fault, an admin upholds a fault."""
+"""REST endpoints for comments on tasks and faults."""
 
 from typing import Annotated
 
@@ -21,7 +21,7 @@ OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 f
 def list_comments(
     task: TaskInPath, services: ServicesOfApp, caller: Caller, number: OfRound = 0
 ) -> ListPage[CommentResponse]:
-    """The comments on a task or on one of its rounds, all on one page; an operator sees its network's."""
+    """List the comments on a task or one of its rounds. Operators see only their own network's."""
     with services.database.read() as unit:
         return ListPage(items=tuple(load_comments(unit, caller, [(task, number)])), next_cursor=None)
 
@@ -30,7 +30,7 @@ def list_comments(
 def decline_task(
     task: TaskInPath, node: NodeInPath, request: CommentRequest, services: ServicesOfApp, caller: Caller
 ) -> CommentResponse:
-    """Say why the operator's own network does not take part. It can still approve later."""
+    """Record why the operator's own network declines a task. It can still approve later."""
     return services[CommentService].decline(caller, task, node, request)
 
 
@@ -43,7 +43,7 @@ def explain_fault(
     services: ServicesOfApp,
     caller: Caller,
 ) -> CommentResponse:
-    """Say what kept the operator's own network."""
+    """Explain a fault of the operator's own network."""
     return services[CommentService].comment_on_fault(caller, "explained", (task, round_number, node), request)
 
 
@@ -56,5 +56,5 @@ def uphold_fault(
     services: ServicesOfApp,
     caller: Caller,
 ) -> CommentResponse:
-    """Say why a fault stands. To waive its fine is an order of the council."""
+    """Record why a fault is upheld. Waiving its fine instead takes a governance action."""
     return services[CommentService].comment_on_fault(caller, "upheld", (task, round_number, node), request)

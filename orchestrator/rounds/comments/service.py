@@ -1,4 +1,4 @@
-"""Keeps comments. An operator makes and reads those about its own network only."""
+"""Stores comments. Operators can write and read only comments about their own network."""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -23,20 +23,32 @@ from orchestrator.web.bodies import Body, WithoutNull
 
 
 class CommentRequest(Body):
-    """A reason, in a few sentences. It must say nothing about a patient."""
+    """A reason in a few sentences. It must not contain patient information."""
 
     reason: Annotated[str, Field(min_length=1, max_length=MAX_CHARACTERS), WithoutNull]
 
 
 @dataclass(frozen=True)
 class CommentService:
-    """A second comment of a kind takes the place of the first. All raise NotAllowed and NotFound."""
+    """Stores comments. A new comment replaces an earlier one of the same kind and subject."""
 
     database: Database
     clock: Clock
 
     def decline(self, caller: Principal, task: int, node: str, request: CommentRequest) -> CommentResponse:
-        """A network says that it will not approve a task. Raises Conflict while its approval stands."""
+        """Record that a network declines a task.
+
+        Args:
+            caller: The comment's author.
+            task: Task number.
+            node: The network's node address.
+            request: The reason.
+
+        Raises:
+            NotAllowed: The caller operates another network.
+            NotFound: The task or node does not exist.
+            Conflict: The network currently approves the task.
+        """
         permissions.require_node(caller, node)
         with self.database.write() as unit:
             require_node(unit, node)
@@ -47,7 +59,18 @@ class CommentService:
     def comment_on_fault(
         self, caller: Principal, kind: CommentKind, subject: tuple[int, int, str], request: CommentRequest
     ) -> CommentResponse:
-        """A network's word on its fault, or an admin's that it stands; ``subject`` is task, round, node."""
+        """Record a network's explanation of a fault, or an admin's decision to uphold it.
+
+        Args:
+            caller: The comment's author.
+            kind: `"explained"` or `"upheld"`.
+            subject: The fault's task, round and node.
+            request: The reason.
+
+        Raises:
+            NotAllowed: The caller operates another network.
+            NotFound: The node has no fault in that round.
+        """
         permissions.require_node(caller, subject[2])
         with self.database.write() as unit:
             result = unit[ProjectionRepository].result(*subject)
@@ -66,7 +89,7 @@ class CommentService:
         (task, number, node), now_unix_s = subject, self.clock.now_unix_s()
         is_new = unit.get(Comment, (task, number, node, kind)) is None
         comment = unit.merge(Comment(task, number, node, kind, request.reason, caller.name[:100], now_unix_s))
-        # Events also go to webhooks: they say that there is a comment, and not what it says.
+        # Events also reach webhooks, so they never include the comment's text.
         event = Announcement(f"{'fault' if number else 'task'}.{kind}", task, number or None, node)
         if is_new:
             unit[StreamRepository].append(event, now_unix_s)
@@ -76,7 +99,13 @@ class CommentService:
 def load_comments(
     unit: UnitOfWork, reader: Principal, rounds: Collection[tuple[int, int]]
 ) -> list[CommentResponse]:
-    """What a reader may see of the comments on some (task, round); round 0 is the task itself."""
+    """Return the comments that a caller may read, oldest first.
+
+    Args:
+        unit: Database transaction.
+        reader: The authenticated caller.
+        rounds: `(task, round)` pairs; round 0 selects comments on the task itself.
+    """
     if not rounds or not permissions.may(reader, "list_comments"):
         return []
     query = (

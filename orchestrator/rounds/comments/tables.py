@@ -1,4 +1,4 @@
-"""The table of comments."""
+"""Database table for comments."""
 
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
@@ -10,7 +10,7 @@ MAX_CHARACTERS = 500
 
 
 class Comment(Record):
-    """The newest comment of its kind, as ``CommentResponse`` has it."""
+    """The latest comment of one kind about a node in a task or round."""
 
     __tablename__ = "comments"
     task: Mapped[int] = mapped_column(primary_key=True, autoincrement=False)

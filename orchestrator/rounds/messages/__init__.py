@@ -1,1 +1,1 @@
-"""What nodes sign: checked as the chain would, then relayed."""
+"""Validation of nodes' signed messages, and their relay to the chain."""

@@ -1,4 +1,4 @@
-"""The nodes' messages of a round, to be relayed."""
+"""REST endpoints that relay a round's signed messages to the chain."""
 
 from functools import partial
 from http import HTTPStatus
@@ -30,7 +30,7 @@ _post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_m
 def propose(
     task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesOfApp, _: Caller
 ) -> Response:
-    """Relay a seal. The hub checks the adapter, keeps the digests secret, and opens them after Training."""
+    """Relay a sealed proposal. The hub checks the adapter, and opens the seal once training ends."""
     return _relay(services, task, round_number, call)
 
 
@@ -38,7 +38,7 @@ def propose(
 def open_proposal(
     task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesOfApp, _: Caller
 ) -> Response:
-    """Relay the opening of a seal whose digests the hub does not hold."""
+    """Relay the opening of a sealed proposal whose digests the hub does not have."""
     return _relay(services, task, round_number, call)
 
 

@@ -1,8 +1,4 @@
-"""Whether a node's message may be relayed: what its contract would check, checked where it can be explained.
-
-``now_unix_s`` is the newest block's time; ``accepted`` is what the signer's contract has accepted, if it was
-asked. Nothing here reads artifacts.
-"""
+"""Pure checks of nodes' messages. They mirror the contracts' checks, but give better error messages."""
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.deployment import Deployment
@@ -47,12 +43,20 @@ def check_round_message(
     now_unix_s: int,
     accepted: SignatureClaim | None,
 ) -> None:
-    """Refuse a message for this round that the contract would refuse now.
+    """Check that the Rounds contract would accept a message now.
+
+    Args:
+        call: The message and its signature.
+        state: The round's projected state.
+        node: The sender's projected state, or None if it is unknown.
+        domain: EIP-712 domain of the Rounds contract.
+        now_unix_s: Time of the latest block.
+        accepted: A signature that the sender's contract wallet has already accepted (ERC-1271), if any.
 
     Raises:
-        Conflict: the round is in another phase or state, or has this message already.
-        NotAllowed: the node is not drawn for it.
-        UnprocessableError: digests, scores or the signature are wrong.
+        Conflict: The round is in another phase, is past its deadline, or already has this message.
+        NotAllowed: The node was not drawn for this role.
+        UnprocessableError: The digests, scores or signature are invalid.
     """
     message = call.message
     phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
@@ -95,7 +99,7 @@ def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> Non
             "the proposal repeats the adapter that the round starts from", code="repeats_parent"
         )
     if ZERO_DIGEST in (opening.adapter_digest, opening.report_digest):
-        raise errors.UnprocessableError("a proposal's digests are not zero")
+        raise errors.UnprocessableError("a proposal's digests must not be zero")
 
 
 def _check_reveal(reveal: Reveal, state: RoundState) -> None:
@@ -118,7 +122,19 @@ def check_node_message(
     now_unix_s: int,
     accepted: SignatureClaim | None,
 ) -> None:
-    """Refuse a message without a round, whatever it says. Raises UnprocessableError, Conflict."""
+    """Check the expiry, nonce and signature of an approval, a revocation or a key rotation.
+
+    Args:
+        call: The message and its signature.
+        node: The sender's projected state.
+        deployment: Supplies the EIP-712 domains.
+        now_unix_s: Time of the latest block.
+        accepted: A signature that the sender's contract wallet has already accepted (ERC-1271), if any.
+
+    Raises:
+        UnprocessableError: The message has expired, or its signature is invalid.
+        Conflict: Its nonce is not the node's next one.
+    """
     message, kind = call.message, type(call.message).__name__.lower()
     if isinstance(message, Rotation):
         domain, nonce = deployment.registry_domain, node.registry_nonce
@@ -141,9 +157,14 @@ def check_node_message(
 
 
 def check_rotation(rotation: Rotation, node: NodeState) -> None:
-    """Refuse a key that is none, or is not new. Raises UnprocessableError, Conflict."""
+    """Check that a rotation names a new, non-zero signing key.
+
+    Raises:
+        UnprocessableError: The key is the zero address.
+        Conflict: It is already the node's key.
+    """
     if rotation.signer == ZERO_ADDRESS:
-        raise errors.UnprocessableError("the zero address is nobody's signing key")
+        raise errors.UnprocessableError("the zero address cannot be a signing key")
     if rotation.signer == node.signer:
         raise errors.Conflict(f"{rotation.signer} is the node's signing key already", code="nothing_changes")
 
@@ -151,11 +172,17 @@ def check_rotation(rotation: Rotation, node: NodeState) -> None:
 def check_approval(
     message: Approval | Revocation, node: NodeState, task: TaskState, last_policy: str | None
 ) -> None:
-    """Refuse an approval or its revocation; ``last_policy`` is that of the node's last approval of the task.
+    """Check that an approval or revocation would change the task's state.
+
+    Args:
+        message: The approval or revocation.
+        node: The sender's projected state.
+        task: The task's projected state.
+        last_policy: Policy digest of the node's previous approval of the task, if any.
 
     Raises:
-        Conflict: the task is over, the node is dismissed, or nothing would change.
-        UnprocessableError: it approves other terms.
+        Conflict: The task is over, the node is dismissed, or nothing would change.
+        UnprocessableError: The approval is for different terms.
     """
     if task.is_over:
         raise errors.Conflict(f"task {task.task} is over: nobody is drawn for it any more", code="task_over")

@@ -1,4 +1,4 @@
-"""What nodes sign: checked as the contract would, then recorded for relay."""
+"""Validates nodes' signed messages and queues them in the outbox."""
 
 from collections.abc import Sequence
 from contextvars import Context, copy_context
@@ -35,12 +35,12 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.messages import rules as admission
 
 _MAX_BATCH_SIZE = 100
-"""Messages that are recorded in one transaction."""
+"""Maximum number of messages queued in one database transaction."""
 
 
 @dataclass(frozen=True)
 class _RelayRequest:
-    """A round's message as it was sent, and the context of its request: who sent it, and its correlation."""
+    """A round message, with the request context (caller, correlation id) that the audit log needs."""
 
     call: RoundMessageCall
     accepted: SignatureClaim | None
@@ -48,13 +48,13 @@ class _RelayRequest:
 
     @cached_property
     def key(self) -> str:
-        """What its intent is called."""
+        """The message's unique key in the outbox."""
         return message_key(self.call)
 
 
 @dataclass
 class MessageService:
-    """Takes messages of nodes; ``deployment`` names the contracts that they sign for."""
+    """Relays nodes' signed messages to the contracts of `deployment`, at the hub's expense."""
 
     database: Database
     artifacts: ArtifactStore
@@ -68,13 +68,22 @@ class MessageService:
         self._last_round: dict[tuple[Block | None, int, int], RoundState] = {}
 
     def relay(self, task: int, round_number: int, call: RoundMessageCall) -> Intent:
-        """Record a round's message for relay; the same message again gives the same intent.
+        """Validate a round message and queue it for the chain. Idempotent.
+
+        Also raises the errors of `check_round_message`; nothing is queued in that case.
+
+        Args:
+            task: Task number from the request path.
+            round_number: Round number from the request path.
+            call: The message and its signature.
+
+        Returns:
+            The message's outbox entry.
 
         Raises:
-            NotFound: the chain has no such round.
-            OrchestratorError, ProtocolError: as ``check_round_message`` and ``SignatureService.settle``;
-                for a proposal also what is wrong with its artifacts. Nothing is recorded then.
-            Conflict: it is for another round, or the node sent another of its kind in this state.
+            NotFound: The round does not exist.
+            UnprocessableError: A proposal's adapter or report is missing or invalid.
+            Conflict: The message is for another round, or the node already sent a different one.
         """
         if (call.message.task, call.message.round) != (task, round_number):
             raise errors.Conflict(
@@ -86,7 +95,7 @@ class MessageService:
 
     def _relay(self, request: _RelayRequest) -> Intent:
         if isinstance(request.call, RelayProposal):
-            # Its adapter is read outside of any unit, and only when all else is right.
+            # Reading the adapter is slow: do it last, and outside any transaction.
             with self.database.read() as unit:
                 (known,) = self._validate_all(unit, [request])
                 if isinstance(known, Exception):
@@ -98,7 +107,7 @@ class MessageService:
         return self._sent.ask(request)
 
     def _relay_all(self, sent: Sequence[_RelayRequest]) -> list[Intent | Exception]:
-        """Check and record messages that came in at the same time, in one transaction."""
+        """Validate and queue a batch of concurrent messages in one transaction."""
         with self.database.read() as unit:
             outcomes = self._validate_all(unit, sent)
             checked_at = unit[ProjectionRepository].last_block()
@@ -106,7 +115,7 @@ class MessageService:
             return [outcome for outcome in outcomes if outcome is not None]
         with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != checked_at:
-                # Again, because the round may have moved since.
+                # Validate again, because the round may have advanced.
                 outcomes = self._validate_all(unit, sent)
             known = unit[OutboxRepository].by_keys([request.key for request in sent])
             return [
@@ -117,7 +126,7 @@ class MessageService:
     def _validate_all(
         self, unit: UnitOfWork, sent: Sequence[_RelayRequest]
     ) -> list[Intent | Exception | None]:
-        """For each its intent if it has one, or what is wrong with it; None for what may be recorded."""
+        """Return, for each message, its existing intent, its error, or None if it can be queued."""
         known = unit[OutboxRepository].by_keys([request.key for request in sent])
         nodes = unit[ProjectionRepository].get_nodes({request.call.message.node for request in sent})
         outcomes: list[Intent | Exception | None] = []
@@ -136,7 +145,7 @@ class MessageService:
     def _record(
         self, unit: UnitOfWork, request: _RelayRequest, known: dict[str, Intent]
     ) -> Intent | Exception:
-        """Queue a message in the name of whoever sent it; ``known`` are the unit's own."""
+        """Queue a message on behalf of its sender. `known` holds the intents read in this transaction."""
         now_unix_s = self.clock.now_unix_s()
         try:
             intent = self.allowance.enqueue(
@@ -145,20 +154,21 @@ class MessageService:
         except errors.Conflict as error:
             return error
         except errors.TooManyRequests as error:
-            # Whoever hands in for many nodes waits for a hub that is busy; this is about one node alone.
+            # A 429 would make the coordinator back off for all nodes, but this limit concerns only one.
             return errors.Conflict(str(error))
         known[request.key] = intent
         record_change(unit, now_unix_s)
         return intent
 
     def relay_approval(self, task: int, call: RelayApproval | RelayRevocation) -> Intent:
-        """Record a node's approval or revocation for relay; the same message again gives the same intent.
+        """Validate a node's approval or revocation of a task and queue it for the chain. Idempotent.
+
+        Also raises the errors of `check_node_message` and `check_approval`.
 
         Raises:
-            NotFound: the chain has no such task.
-            OrchestratorError: as ``check_node_message`` and ``SignatureService.settle``.
-            TooManyRequests: the relayer pays nothing more for the node today.
-            Conflict: another message with the same nonce was recorded.
+            NotFound: The task does not exist.
+            TooManyRequests: The node has used up its daily gas allowance.
+            Conflict: A different message with the same nonce is already queued.
         """
         if call.message.task != task:
             raise errors.Conflict(
@@ -167,7 +177,7 @@ class MessageService:
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
     def relay_rotation(self, node: str, call: RelayRotation) -> Intent:
-        """Record a node's new signing key for relay. Errors as ``relay_approval``."""
+        """Validate a node's key rotation and queue it for the chain. Raises like `relay_approval`."""
         if call.message.node != node:
             raise errors.Conflict(
                 f"the message is of node {call.message.node}, not of {node}", code="wrong_node"
@@ -175,11 +185,17 @@ class MessageService:
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
     def has_signed(self, node: str, digest: str, signature: str) -> bool:
-        """Whether the chain would take a signature over a digest as the node's signing key's, now.
+        """Return whether the contracts would currently accept a signature as the node's.
+
+        Args:
+            node: Node address.
+            digest: The signed 32-byte digest, as hex.
+            signature: An ECDSA or ERC-1271 signature, as hex.
 
         Raises:
-            NotFound: it was never admitted.
-            TooManyRequests, Unavailable: as ``SignatureService.accept``.
+            NotFound: The node was never admitted.
+            TooManyRequests: Too many wallet signatures are being checked.
+            Unavailable: The node's contract wallet cannot be queried.
         """
         with self.database.read() as unit:
             state = require_node(unit, node)
@@ -204,7 +220,7 @@ class MessageService:
             return self.allowance.enqueue(unit, known, key, call, self.clock.now_unix_s())
 
     def _check(self, unit: UnitOfWork, request: _RelayRequest, node: NodeState | None) -> None:
-        # A round is a long document that changes only with a block, and in a phase everybody speaks at once.
+        # Cache the round per block: it is large, and all nodes send their messages at the same time.
         message = request.call.message
         key = unit[ProjectionRepository].last_block(), message.task, message.round
         state = self._last_round.get(key) or require_round(unit, message.task, message.round)
@@ -224,5 +240,5 @@ class MessageService:
 
 
 def _is_duplicate(known: Intent, call: NodeMessageCall | RoundMessageCall) -> bool:
-    """Whether the intent is of this very message, and was not refused."""
+    """Return whether the intent holds exactly this message and was not refused."""
     return known.call == call and known.status is not IntentStatus.REFUSED
