@@ -27,7 +27,7 @@ _GETTERS: Mapping[abi.ContractName, tuple[str, ...]] = {
     "Council": (),
     "Rounds": ("council", "registry", "tasks", "randomness"),
     "Registry": ("council",),
-    "Tasks": ("council", "registry", "rounds", "leastPhaseSeconds"),
+    "Tasks": ("council", "registry", "rounds", "minPhaseSeconds"),
     "Lens": ("rounds",),
     "Treasury": ("council", "rounds", "token", "collateral"),
 }

@@ -677,7 +677,7 @@ class Reference:
         return whom not in task.paid and 0 < task.ended_unix_s <= self.now - task.terms.appeal_s
 
     def _with_money(self, number: int) -> Task:
-        require(self._task(number).terms.has_money, "NotItsTask")
+        require(self._task(number).terms.has_money, "WrongTreasury")
         return self.tasks[number]
 
     def _pay(self, account: str, amount: int, event: events.Event) -> None:

@@ -287,7 +287,7 @@ def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Pa
     lines = out.read_text().splitlines()
     for changed, words in (
         ([*lines[:3], *lines[4:]], "row 4 is missing"),
-        ([*lines[:3], lines[4], lines[3], *lines[5:]], "row 4 stands behind row 5"),
+        ([*lines[:3], lines[4], lines[3], *lines[5:]], "row 4 appears after row 5"),
         ([*lines[:4], lines[3], *lines[4:]], "there are 2 rows 4"),
         ([*lines[:3], lines[3].replace('"admin"', '"other"'), *lines[4:]], "row 4 was edited"),
         ([*lines[:3], "{}", *lines[4:]], "line 4"),

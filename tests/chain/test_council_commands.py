@@ -114,7 +114,7 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
         ({"target": NODE}, "target"),
         ({"call": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
         ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "more than 30 days"),
-        ({"words": "Pause task 1."}, "no order file"),
+        ({"words": "Pause task 1."}, "invalid governance action file"),
     ):
         Path("action").write_text(json.dumps({"action": file.action.model_dump() | change}))
         fails("council sign action --key-file b --yes", 2, words)

@@ -35,12 +35,12 @@ FUNCTIONS = {
     Phase.ATTESTING: "attest",
 }
 LEFT_TO_SOLIDITY = {
-    "WrongWiring",
+    "ContractMismatch",
     "RowsOutOfOrder",
     "TooManyMembers",
     "DuplicateMember",
     "TooManyApproved",
-    "GateStarved",
+    "InsufficientGateGas",
     "InexactTransfer",
     "ZeroGroup",
 }

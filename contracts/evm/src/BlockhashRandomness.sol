@@ -4,7 +4,9 @@ pragma solidity ^0.8.30;
 import {IRandomness} from "./interfaces/IRandomness.sol";
 import {SeedStatus} from "./Types.sol";
 
-/// Seeds from block hashes. Who seals the block can bias its hash; the EVM remembers the last 256 blocks only.
+/// @title BlockhashRandomness
+/// @notice Uses block hashes as seeds.
+/// @dev A block's producer can bias its hash. The EVM exposes only the last 256 hashes; an older seed is Lost.
 contract BlockhashRandomness is IRandomness {
     /// @inheritdoc IRandomness
     function seedOf(uint64 seedBlock) external view returns (SeedStatus status, bytes32 seed) {

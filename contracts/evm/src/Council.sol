@@ -27,7 +27,7 @@ contract Council is ICouncil, EIP712("Collegium", "2") {
     EnumerableSet.AddressSet private _members;
 
     /// @param members_ The founding members: distinct, and not 0.
-    /// @param threshold_ The number of signatures that an order needs.
+    /// @param threshold_ The number of signatures that an action needs.
     constructor(address[] memory members_, uint8 threshold_) {
         for (uint256 i; i < members_.length; ++i) {
             _requireNotZero(members_[i]);

@@ -3,11 +3,11 @@ pragma solidity ^0.8.30;
 
 import {Phase} from "./Types.sol";
 
-// Every way in which the contracts refuse a call. Those about money are in `ITreasury`.
+// The custom errors of all contracts, except the treasury's, which are in `ITreasury`.
 
 // Wiring
 /// @notice The contracts given to a constructor do not belong together.
-error WrongWiring();
+error ContractMismatch();
 /// @notice Only the council may make this call.
 error OnlyCouncil();
 /// @notice Only the rounds contract may make this call.
@@ -29,10 +29,10 @@ error WrongSignature(address signer);
 /// @notice The council cannot make this call, or its calldata has the wrong length.
 /// @param selector The call's selector.
 error UnknownAction(bytes4 selector);
-/// @notice The order has already been executed.
+/// @notice The action has already been executed.
 /// @param digest Its EIP-712 digest.
 error ActionAlreadyExecuted(bytes32 digest);
-/// @notice The order expires more than 30 days from now.
+/// @notice The action expires more than 30 days from now.
 /// @param expiry Its expiry.
 error ExpiryTooFar(uint64 expiry);
 /// @notice There are fewer signers than the threshold, or not one signature for each.
@@ -119,7 +119,7 @@ error MayNotRequest(address sender);
 /// @param needed The task's `minSeats`.
 error NotEnoughSeats(uint256 seats, uint256 needed);
 /// @notice Too little gas is left to give the task's gate all that it may use. Raise the gas limit.
-error GateStarved();
+error InsufficientGateGas();
 /// @notice The task has no open round.
 error NoOpenRound();
 /// @notice The phase is neither complete nor past its deadline.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-// The EIP-712 messages of the protocol, as in `contracts/protocol/messages.py`. Unless stated otherwise, the node's signing key
-// signs them. Anyone may submit them.
+// The EIP-712 messages of the protocol, as in `contracts/protocol/messages.py`. Unless stated otherwise, the node's
+// signing key signs them. Anyone may submit them.
 
 /// @notice Replaces a node's signing key. Signed by the node's account.
 /// @param node The node's account.

@@ -22,7 +22,7 @@ struct Series {
 /// @notice The part of a task's `Terms` that `advance` reads. Terms never change, so the copy cannot become stale.
 /// @param proposers The number of proposers to draw.
 /// @param voters The number of voters to draw.
-/// @param toleranceMicronats The harm that an accepted adapter may do.
+/// @param toleranceMicronats The largest loss increase that an accepted adapter may cause.
 /// @param trainingSeconds The longest duration of Requested, and of Training.
 /// @param committingSeconds The longest duration of Committing.
 /// @param revealingSeconds The longest duration of Opening, and of Revealing.

@@ -35,8 +35,8 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
     /// @param tasks_ The tasks contract. It must name this contract and the same registry.
     /// @param randomness_ The source of the seeds.
     constructor(IRegistry registry_, ITasks tasks_, IRandomness randomness_) Governed(registry_.council()) {
-        if (tasks_.rounds() != address(this)) revert Errors.WrongWiring();
-        if (address(tasks_.registry()) != address(registry_)) revert Errors.WrongWiring();
+        if (tasks_.rounds() != address(this)) revert Errors.ContractMismatch();
+        if (address(tasks_.registry()) != address(registry_)) revert Errors.ContractMismatch();
         registry = registry_;
         tasks = tasks_;
         randomness = randomness_;
@@ -91,7 +91,7 @@ contract Rounds is IRounds, Governed, EIP712("Collegium", "2") {
         next = _endPhase(round, task, number, series.terms);
 
         if (next == Phase.Final || next == Phase.Rejected || next == Phase.Aborted) {
-            // Whoever knows the seed and dislikes the draw could let the seed expire. That must not buy another draw.
+            // Someone who dislikes the draw could let the seed expire. Pausing denies them a second draw.
             bool mustPause = header.phase == Phase.Requested;
             if (next == Phase.Final) Settlement.creditPoints(series, round);
             Settlement.recordFaults(round);

@@ -38,7 +38,7 @@ contract Tasks is ITasks, Governed, SignedOnce {
     /// @inheritdoc ITasks
     address public immutable rounds;
     /// @inheritdoc ITasks
-    uint32 public immutable leastPhaseSeconds;
+    uint32 public immutable minPhaseSeconds;
     /// @inheritdoc ITasks
     uint64 public taskCount;
 
@@ -46,16 +46,16 @@ contract Tasks is ITasks, Governed, SignedOnce {
 
     /// @param registry_ The registry of nodes; it also determines the council.
     /// @param futureRounds The address at which the rounds contract will be deployed. Its constructor checks this.
-    /// @param leastPhaseSeconds_ The minimum length of a phase and of the appeal window.
-    constructor(IRegistry registry_, address futureRounds, uint32 leastPhaseSeconds_) Governed(registry_.council()) {
+    /// @param minPhaseSeconds_ The minimum length of a phase and of the appeal window.
+    constructor(IRegistry registry_, address futureRounds, uint32 minPhaseSeconds_) Governed(registry_.council()) {
         if (futureRounds == address(0)) revert Errors.ZeroAddress();
-        _requireWithin(leastPhaseSeconds_, 1, MAX_PHASE_SECONDS, "leastPhaseSeconds");
+        _requireWithin(minPhaseSeconds_, 1, MAX_PHASE_SECONDS, "minPhaseSeconds");
         registry = registry_;
         rounds = futureRounds;
-        leastPhaseSeconds = leastPhaseSeconds_;
+        minPhaseSeconds = minPhaseSeconds_;
     }
 
-    // --------------------------------------------------------------------------------------------------- a task's life
+    // -------------------------------------------------------------------------------------------------- task lifecycle
 
     /// @inheritdoc ITasks
     function createTask(Terms calldata terms) external onlyCouncil returns (uint64 task) {
@@ -222,11 +222,11 @@ contract Tasks is ITasks, Governed, SignedOnce {
         _requireWithin(terms.voters, 3, MAX_VOTERS, "voters");
         _requireWithin(terms.minSeats, 2, MAX_SEATS, "minSeats");
         _requireWithin(terms.toleranceMicronats, 0, MAX_TOLERANCE_MICRONATS, "toleranceMicronats");
-        _requireWithin(terms.trainingSeconds, leastPhaseSeconds, MAX_PHASE_SECONDS, "trainingSeconds");
-        _requireWithin(terms.committingSeconds, leastPhaseSeconds, MAX_PHASE_SECONDS, "committingSeconds");
-        _requireWithin(terms.revealingSeconds, leastPhaseSeconds, MAX_PHASE_SECONDS, "revealingSeconds");
-        _requireWithin(terms.attestingSeconds, leastPhaseSeconds, MAX_PHASE_SECONDS, "attestingSeconds");
-        _requireWithin(terms.appealSeconds, leastPhaseSeconds, MAX_WINDOW_SECONDS, "appealSeconds");
+        _requireWithin(terms.trainingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "trainingSeconds");
+        _requireWithin(terms.committingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "committingSeconds");
+        _requireWithin(terms.revealingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "revealingSeconds");
+        _requireWithin(terms.attestingSeconds, minPhaseSeconds, MAX_PHASE_SECONDS, "attestingSeconds");
+        _requireWithin(terms.appealSeconds, minPhaseSeconds, MAX_WINDOW_SECONDS, "appealSeconds");
         // Where collateral can be lost, members must have time to leave before newcomers judge them.
         bool hasGate = terms.gate != address(0);
         _requireWithin(terms.noticeSeconds, hasGate ? terms.appealSeconds : 0, MAX_WINDOW_SECONDS, "noticeSeconds");

@@ -8,7 +8,7 @@ import {ReentrancyGuardTransient} from "@openzeppelin/contracts/utils/Reentrancy
 
 import "./Errors.sol" as Errors;
 import {Governed} from "./Governed.sol";
-import {IGate} from "./interfaces/IGate.sol";
+import {IEligibilityGate} from "./interfaces/IEligibilityGate.sol";
 import {IRegistry} from "./interfaces/IRegistry.sol";
 import {IRounds} from "./interfaces/IRounds.sol";
 import {ITasks} from "./interfaces/ITasks.sol";
@@ -18,7 +18,7 @@ import {Fault, ROUND_POINTS} from "./Types.sol";
 
 /// @title Treasury
 /// @notice Holds the tasks' pools and the nodes' collateral.
-/// @dev It reads the other contracts. They depend on it only through `IGate`.
+/// @dev It reads the other contracts. They depend on it only through `IEligibilityGate`.
 contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     using SafeERC20 for IERC20;
 
@@ -58,7 +58,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
     /// @param token_ The ERC-20 token.
     /// @param collateral_ The full collateral per node and task, in the token's base units.
     constructor(IRounds rounds_, address token_, uint96 collateral_) Governed(rounds_.council()) {
-        if (token_.code.length == 0) revert Errors.WrongWiring();
+        if (token_.code.length == 0) revert Errors.ContractMismatch();
         rounds = rounds_;
         token = token_;
         collateral = collateral_;
@@ -67,7 +67,7 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
 
     /// @dev Restricts a function to tasks that name this treasury as their gate.
     modifier onlyOwn(uint64 task) {
-        if (_tasks.termsOf(task).gate != address(this)) revert NotItsTask(task);
+        if (_tasks.termsOf(task).gate != address(this)) revert WrongTreasury(task);
         _;
     }
 
@@ -177,8 +177,8 @@ contract Treasury is ITreasury, Governed, ReentrancyGuardTransient {
 
     // ----------------------------------------------------------------------------------------------------------- views
 
-    /// @inheritdoc IGate
-    function maySit(uint64 task, address node) external view returns (bool) {
+    /// @inheritdoc IEligibilityGate
+    function isEligible(uint64 task, address node) external view returns (bool) {
         return 2 * collateralOf[task][node] >= collateral;
     }
 

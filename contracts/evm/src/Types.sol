@@ -69,7 +69,7 @@ enum Fault {
 /// @param proposers The number of proposers to draw. With fewer seats, all are drawn.
 /// @param voters The number of voters to draw. With fewer seats, all are drawn.
 /// @param minSeats The fewest seats with which a round may be requested.
-/// @param toleranceMicronats The harm that an accepted adapter may do.
+/// @param toleranceMicronats The largest loss increase that an accepted adapter may cause.
 /// @param trainingSeconds The longest duration of Requested, and of Training.
 /// @param committingSeconds The longest duration of Committing.
 /// @param revealingSeconds The longest duration of Opening, and of Revealing.
@@ -77,7 +77,7 @@ enum Fault {
 /// @param appealSeconds How long the council may void a round or waive a fine.
 /// @param noticeSeconds How long a node waits for a seat if it was admitted after the task's creation.
 /// @param notBefore The earliest time at which a round may be requested.
-/// @param gate An `IGate`, or zero for a task without money.
+/// @param gate An `IEligibilityGate`, or zero for a task without money.
 struct Terms {
     bytes32 specDigest;
     bytes32 initialAdapterDigest;

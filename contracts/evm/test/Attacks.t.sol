@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
-import {OddToken} from "./helpers/OddToken.sol";
+import {MisbehavingToken} from "./helpers/MisbehavingToken.sol";
 
 /// The attacks that an audit ran against the first version, by their numbers in README.md, and what still succeeds.
 contract AttacksTest is Funded {
@@ -174,9 +174,9 @@ contract AttacksTest is Funded {
     }
 
     function test_13_AFeeThatIsSwitchedOnLocksNobodyIn() public {
-        useMoney("OddToken.sol:OddToken", COLLATERAL);
+        useMoney("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
         c.playWith(Phase.Training, first(3));
-        OddToken(address(token)).charge();
+        MisbehavingToken(address(token)).charge();
         c.windUp();
         for (uint64 i; i < 4; ++i) {
             treasury.withdraw(task, node(i));

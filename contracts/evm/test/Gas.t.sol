@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
-import "./helpers/OddGate.sol";
+import "./helpers/MisbehavingGate.sol";
 
 /// The largest rounds: 256 seats, 16 proposers, 64 voters, a gate. Every step must stay below the limit of a
 /// transaction's gas (EIP-7825); `-vv` shows each.
@@ -20,7 +20,7 @@ contract GasTest is Base {
 
     function test_ARequestByTheLastKeyBehindAGateThatUsesAllItsGas() public {
         Terms memory terms = c.terms();
-        terms.gate = vm.deployCode("OddGate.sol:OddGate", abi.encode(1, 32, 200, false));
+        terms.gate = vm.deployCode("MisbehavingGate.sol:MisbehavingGate", abi.encode(1, 32, 200, false));
         task = c.create(terms, ALL);
         _request();
     }

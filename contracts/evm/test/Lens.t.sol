@@ -45,7 +45,8 @@ contract LensTest is Base {
         for (uint256 i; i < 7; ++i) {
             vm.assertEq(i < 3 ? round.proposers[i] : round.voters[i - 3], node(shuffled[i]));
         }
-        bytes memory facts = abi.encode(block.chainid, rounds, task, 1, INITIAL_ADAPTER, seed, round.proposers, round.voters);
+        bytes memory facts =
+            abi.encode(block.chainid, rounds, task, 1, INITIAL_ADAPTER, seed, round.proposers, round.voters);
         vm.assertEq(round.context, bytes16(keccak256(facts)));
         vm.assertEq(abi.encode(round.phase, round.seedBlock, round.seed), abi.encode(Phase.Training, 1001, seed));
         vm.assertEq(round.deadline, block.timestamp + 400);

@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
-import "./helpers/OddGate.sol";
+import "./helpers/MisbehavingGate.sol";
 
 contract RequestRoundTest is Base {
     function test_ItFreezesTheSeats() public {
@@ -105,7 +105,7 @@ contract RequestRoundTest is Base {
         for (uint256 gas = 30_000; !c.isOpen(); gas += 1000) {
             vm.prank(HELPER);
             (, bytes memory reason) = address(rounds).call{gas: gas}(abi.encodeCall(IRounds.requestRound, (task)));
-            if (bytes4(reason) == Errors.GateStarved.selector) ++starved;
+            if (bytes4(reason) == Errors.InsufficientGateGas.selector) ++starved;
         }
         // At least every limit that would have cut one of the four gates short.
         vm.assertLe(4 * 10, starved);
@@ -114,7 +114,7 @@ contract RequestRoundTest is Base {
 
     function _behindGate(uint256 word, uint256 size, uint256 gasToLeave, bool reverts) private returns (uint256) {
         Terms memory terms = c.terms();
-        terms.gate = vm.deployCode("OddGate.sol:OddGate", abi.encode(word, size, gasToLeave, reverts));
+        terms.gate = vm.deployCode("MisbehavingGate.sol:MisbehavingGate", abi.encode(word, size, gasToLeave, reverts));
         task = c.create(terms, ALL);
         return c.nextSeats();
     }

@@ -49,7 +49,7 @@ contract SetMemberTest is ActionSigning {
         council.setMember(STRANGER, true, 2);
     }
 
-    function test_OnlyByAnOrder() public {
+    function test_OnlyByAnAction() public {
         vm.prank(member(101));
         vm.expectRevert(Errors.OnlyCouncil.selector);
         council.setMember(STRANGER, true, 1);

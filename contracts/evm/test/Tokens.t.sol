@@ -2,16 +2,16 @@
 pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
-import {OddToken} from "./helpers/OddToken.sol";
+import {MisbehavingToken} from "./helpers/MisbehavingToken.sol";
 
 /// Tokens with odd habits.
 contract TokensTest is Funded {
-    OddToken private odd;
+    MisbehavingToken private odd;
 
     function setUp() public override {
         deploy(COUNCIL);
-        useMoney("OddToken.sol:OddToken", COLLATERAL);
-        odd = OddToken(address(token));
+        useMoney("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
+        odd = MisbehavingToken(address(token));
     }
 
     function test_WhatArrivesShortIsRefused() public {
@@ -56,7 +56,7 @@ contract TokensTest is Funded {
     }
 
     function test_WithoutCollateralNothingIsMoved() public {
-        useMoney("OddToken.sol:OddToken", 0);
+        useMoney("MisbehavingToken.sol:MisbehavingToken", 0);
         c.playWith(Phase.Training, first(3));
         vm.expectEmit();
         emit ITreasury.Fined(task, 1, node(3), Fault.Silent, 0, uint64(block.timestamp) + APPEAL_SECONDS);
@@ -65,7 +65,7 @@ contract TokensTest is Funded {
     }
 
     function test_AHugeSupplyDoesNotOverflow() public {
-        useMoney("OddToken.sol:OddToken", type(uint96).max);
+        useMoney("MisbehavingToken.sol:MisbehavingToken", type(uint96).max);
         c.fund(FUNDER, 3e76);
         c.playWith(Phase.Training, first(3));
         c.windUp();

@@ -15,14 +15,14 @@ contract WiringTest is Base {
     }
 
     function test_RoundsNeedTasksThatExpectThem() public {
-        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, STRANGER), Errors.WrongWiring.selector);
+        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, STRANGER), Errors.ContractMismatch.selector);
     }
 
     function test_RoundsAndTasksHaveOneRegistry() public {
         address other = vm.deployCode("Registry.sol:Registry", abi.encode(COUNCIL, HELPER));
         address future = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 1);
         address itsTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(other, future, 1));
-        _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, STRANGER), Errors.WrongWiring.selector);
+        _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, STRANGER), Errors.ContractMismatch.selector);
     }
 
     function test_ConstructorsRefuseWhatCannotWork() public {
@@ -30,7 +30,7 @@ contract WiringTest is Base {
         _refused("Tasks.sol:Tasks", abi.encode(registry, 0, 1), Errors.ZeroAddress.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 0), Errors.InvalidTerms.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 7 days + 1), Errors.InvalidTerms.selector);
-        _refused("Treasury.sol:Treasury", abi.encode(rounds, STRANGER, 0), Errors.WrongWiring.selector);
+        _refused("Treasury.sol:Treasury", abi.encode(rounds, STRANGER, 0), Errors.ContractMismatch.selector);
         _refused("Council.sol:Council", abi.encode(new address[](1), 1), Errors.ZeroAddress.selector);
     }
 
@@ -48,19 +48,19 @@ contract WiringTest is Base {
         c.useMoney("TestToken.sol:TestToken", COLLATERAL);
         ITreasury treasury = c.treasury();
         vm.startPrank(COUNCIL);
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.fund(task, 1);
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.deposit(task, node(0));
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.book(task);
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.waive(task, 1, node(0));
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.withdraw(task, node(0));
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.claim(task, 1);
-        vm.expectRevert(abi.encodeWithSelector(ITreasury.NotItsTask.selector, task));
+        vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));
         treasury.refund(task, FUNDER);
     }
 

@@ -238,8 +238,8 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
 @pytest.mark.parametrize(
     ("parts", "words"),
     [
-        ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, 'not for dora: write "factors" there'),
-        ({"adapter": {"method": "ia3"}}, "not for ia3"),
+        ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "not dora"),
+        ({"adapter": {"method": "ia3"}}, "not ia3"),
         ({"outer_optimiser": MOMENTUM}, "no outer optimiser"),
         ({"aggregation": {"rule": "coordinate_median", "space": "updates"}}, "factors"),
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
@@ -252,7 +252,7 @@ def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], words
 
 
 def test_a_task_has_to_have_factors() -> None:
-    with pytest.raises(InvalidTaskSpecError, match="tensor x is not one of two factors"):
+    with pytest.raises(InvalidTaskSpecError, match="tensor x "):
         task_spec(
             Manifest.from_tensors({"x": np.zeros(2, np.float32)}),
             aggregation={"rule": "mean", "space": "updates"},
@@ -262,10 +262,10 @@ def test_a_task_has_to_have_factors() -> None:
 @pytest.mark.parametrize(
     ("a", "b", "modules", "reason"),
     [
-        ((2, 3), (5, 4), 1, "not those of two factors"),
-        ((6,), (6,), 1, "not those of two factors"),
-        ((2, 3, 4), (5, 2), 1, "not those of two factors"),
-        ((256, 1), (1, 256), 33, "too long to fold"),
+        ((2, 3), (5, 4), 1, "shapes of"),
+        ((6,), (6,), 1, "shapes of"),
+        ((2, 3, 4), (5, 2), 1, "shapes of"),
+        ((256, 1), (1, 256), 33, "33 modules"),
     ],
 )
 def test_a_task_whose_updates_no_round_could_fold_is_refused(

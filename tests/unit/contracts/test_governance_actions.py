@@ -123,5 +123,7 @@ def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
     "more", [{"words": "Harmless."}, {"action": {}}, {"signatures": {address(n): "0x" for n in range(17)}}]
 )
 def test_a_file_holds_an_order_some_signatures_and_no_words(more: dict[str, object]) -> None:
-    with pytest.raises(InvalidGovernanceActionError, match=f"no order file: {next(iter(more))}"):
+    with pytest.raises(
+        InvalidGovernanceActionError, match=f"invalid governance action file: {next(iter(more))}"
+    ):
         GovernanceActionFile.parse(json.dumps({"action": drafted().model_dump()} | more))

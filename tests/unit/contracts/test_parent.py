@@ -98,7 +98,7 @@ def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
 
 @pytest.mark.parametrize(
     ("name", "words"),
-    [(MOMENTUM_PREFIX + "w", "outer optimiser's"), ("w" * 250, "outer_momentum|match pattern")],
+    [(MOMENTUM_PREFIX + "w", "reserved"), ("w" * 250, "outer_momentum|match pattern")],
 )
 def test_tensor_names_leave_room_for_the_momentum(name: str, words: str) -> None:
     manifest = {"tensors": [{"name": name, "dtype": "F32", "shape": [1]}]}

@@ -22,7 +22,7 @@ def test_an_answer_comes_from_the_right_contract_with_checksummed_addresses() ->
 def test_what_is_no_answer_is_refused(answer: bytes) -> None:
     views = Views(DEPLOYMENT, lambda *_: answer)
     for read in (lambda: views.node(NODE), lambda: views.task(1), lambda: views.round(1, 1)):
-        with pytest.raises(InvalidViewError, match="the answer of"):
+        with pytest.raises(InvalidViewError, match="return data"):
             read()
 
 

@@ -111,7 +111,7 @@ interface ITasks is IGoverned {
     function taskCount() external view returns (uint64);
 
     /// @return The minimum length of a phase and of the appeal window, in seconds.
-    function leastPhaseSeconds() external view returns (uint32);
+    function minPhaseSeconds() external view returns (uint32);
 
     /// @return The registry of nodes.
     function registry() external view returns (IRegistry);

@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 import {Fault} from "../Types.sol";
-import {IGate} from "./IGate.sol";
+import {IEligibilityGate} from "./IEligibilityGate.sol";
 import {IGoverned} from "./IGoverned.sol";
 import {IRounds} from "./IRounds.sol";
 
@@ -11,7 +11,7 @@ import {IRounds} from "./IRounds.sol";
 /// for every node. A node may take a seat while at least half of its collateral is left.
 /// @dev Anyone may call any function except `waive`; the caller never chooses the recipient. Incoming transfers must be
 /// exact. Outgoing transfers are not measured, and no payment depends on another. Amounts are in the token's base units.
-interface ITreasury is IGate, IGoverned {
+interface ITreasury is IEligibilityGate, IGoverned {
     /// @notice Emitted when tokens are added to a task's pool.
     /// @param task The task.
     /// @param funder The account that paid, and that is entitled to a refund.
@@ -67,7 +67,7 @@ interface ITreasury is IGate, IGoverned {
     event Refunded(uint64 indexed task, address indexed funder, uint256 amount);
 
     /// @notice The task's terms name another gate.
-    error NotItsTask(uint64 task);
+    error WrongTreasury(uint64 task);
     /// @notice The amount is 0.
     error ZeroAmount();
     /// @notice The token transferred a different amount than requested.

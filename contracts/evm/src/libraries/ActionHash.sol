@@ -12,12 +12,12 @@ import {ITasks} from "../interfaces/ITasks.sol";
 library ActionHash {
     bytes4 private constant WAIVE = bytes4(keccak256("waive(uint64,uint32,address)"));
 
-    /// @notice Computes an order's struct hash. Reverts with `UnknownAction` for any other call.
+    /// @notice Computes an action's struct hash. Reverts with `UnknownAction` for any other call.
     /// @dev All parameters are static types, so the call's ABI encoding equals the EIP-712 encoding of its fields.
     /// @param target The contract to call.
     /// @param call The calldata.
-    /// @param salt The value that distinguishes otherwise equal orders.
-    /// @param expiry The last second at which the order can be executed.
+    /// @param salt The value that distinguishes otherwise equal actions.
+    /// @param expiry The last second at which the action can be executed.
     /// @return The struct hash.
     function hash(address target, bytes calldata call, bytes32 salt, uint64 expiry) internal pure returns (bytes32) {
         (string memory head, uint256 fields) = _kind(bytes4(call));
@@ -27,7 +27,7 @@ library ActionHash {
         return keccak256(bytes.concat(typeHash, call[4:], tail));
     }
 
-    /// @dev Returns the start of the order's EIP-712 type string, and the number of 32-byte words in its arguments.
+    /// @dev Returns the start of the action's EIP-712 type string, and the number of 32-byte words in its arguments.
     function _kind(bytes4 selector) private pure returns (string memory head, uint256 fields) {
         if (selector == IRegistry.admit.selector) return ("Admit(address node,address signer,uint64 group", 3);
         if (selector == IRegistry.dismiss.selector) return ("Dismiss(address node", 1);

@@ -39,7 +39,7 @@ struct Verdict {
 
 /// @notice The result of a round's vote.
 /// @param drawnProposers The number of drawn proposers, including those without an opened proposal.
-/// @param tolerance The harm that an accepted proposal may do, in micronats.
+/// @param tolerance The largest loss increase that an accepted proposal may cause, in micronats.
 /// @param ballots One ballot for each drawn voter.
 /// @param verdicts One verdict for each opened proposal, in the order of the ballots' scores.
 struct Tally {
@@ -51,8 +51,9 @@ struct Tally {
 
 /// @title Rules
 /// @notice The rules of a round as pure functions: draw, tally, outcome and points.
-/// @dev `docs/protocol.md` specifies them, and `contracts/protocol/settlement.py` implements them in Python. Every division
-/// rounds towards zero. Every threshold is a share of the nodes that were drawn, never of those whose messages arrived,
+/// @dev `docs/protocol.md` specifies them, and `contracts/protocol/settlement.py` implements them in Python.
+/// Every division rounds towards zero.
+/// Every threshold is a share of the nodes that were drawn, never of those whose messages arrived,
 /// so a relayer that drops votes can abort a round but cannot change its decision.
 library Rules {
     /// @dev The points that the proposers of a Final round share.
@@ -146,7 +147,7 @@ library Rules {
     /// @param proposers The proposers of the opened proposals, in the order of the ballots' scores.
     /// @param ballots One ballot for each drawn voter. There are at least two.
     /// @param drawnProposers The number of drawn proposers.
-    /// @param toleranceMicronats The harm that an accepted proposal may do.
+    /// @param toleranceMicronats The largest loss increase that an accepted proposal may cause.
     /// @return result The verdicts, together with the arguments that the outcome and the points depend on.
     function tally(
         address[] memory proposers,
@@ -307,7 +308,7 @@ library Rules {
     }
 
     function _standing(VoteCount memory votes) private pure returns (Standing) {
-        // Broken leads to a fine, so the word of a single judge is not enough.
+        // Broken leads to a fine, so a single judge's vote is not enough.
         if (votes.broken >= 2 && isMajority(votes.broken, votes.judges)) return Standing.Broken;
         if (isMajority(votes.failed, votes.judges)) return Standing.Refused;
         if (isAtLeastHalf(votes.passed, votes.judges)) return Standing.Accepted;

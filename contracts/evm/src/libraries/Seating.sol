@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-import {GateStarved} from "../Errors.sol";
-import {IGate} from "../interfaces/IGate.sol";
+import {InsufficientGateGas} from "../Errors.sol";
+import {IEligibilityGate} from "../interfaces/IEligibilityGate.sol";
 import {IRegistry} from "../interfaces/IRegistry.sol";
 import {ITasks} from "../interfaces/ITasks.sol";
 import {NodeView, Terms} from "../Types.sol";
@@ -76,8 +76,8 @@ library Seating {
     /// the gas limit of its transaction.
     function _passesGate(address gate, uint64 task, address node) private view returns (bool) {
         if (gate == address(0)) return true;
-        bytes memory query = abi.encodeCall(IGate.maySit, (task, node));
-        if (gasleft() < GATE_GAS + GATE_MARGIN_GAS) revert GateStarved();
+        bytes memory query = abi.encodeCall(IEligibilityGate.isEligible, (task, node));
+        if (gasleft() < GATE_GAS + GATE_MARGIN_GAS) revert InsufficientGateGas();
         return uint256(cappedCall(gate, query, GATE_GAS)) == 1;
     }
 

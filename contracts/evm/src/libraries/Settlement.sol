@@ -59,7 +59,7 @@ library Settlement {
     /// @param round The round, at the end of Revealing.
     /// @param task The task's number.
     /// @param number The round's number.
-    /// @param toleranceMicronats The harm that an accepted proposal may do.
+    /// @param toleranceMicronats The largest loss increase that an accepted proposal may cause.
     /// @return next Attesting, Rejected or Aborted.
     function tally(Round storage round, uint64 task, uint32 number, uint32 toleranceMicronats)
         external

@@ -164,7 +164,7 @@ contract Consortium {
     /// Approves, and deposits where that is needed.
     function join(uint256 i) public {
         sendApproval(approval(i));
-        if (address(treasury) != address(0) && !treasury.maySit(task, node(i))) treasury.deposit(task, node(i));
+        if (address(treasury) != address(0) && !treasury.isEligible(task, node(i))) treasury.deposit(task, node(i));
     }
 
     function revoke(uint256 i) external {

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import {ERC20} from "@openzeppelin/contracts/token/ERC20/ERC20.sol";
 
 /// A token whose habits can be switched on at any time. It always refuses to move nothing.
-contract OddToken is ERC20("Odd", "ODD") {
+contract MisbehavingToken is ERC20("Odd", "ODD") {
     bool private takesFee;
     bool private saysNothing;
     bool private saysNo;

@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 /// A gate that uses up its gas until `gasToLeave` is left, and then answers or reverts with `size` bytes.
-contract OddGate {
+contract MisbehavingGate {
     uint256 private immutable word;
     uint256 private immutable size;
     uint256 private immutable gasToLeave;
