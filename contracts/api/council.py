@@ -7,7 +7,7 @@ from contracts.digests import Digest
 from contracts.protocol.governance_actions import GovernanceActionFile
 
 GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
-"""`waiting`: needs more signatures. `refused`: rejected by the chain; the signatures stay valid until the action
+"""`waiting`: needs signatures. `refused`: rejected by the chain, but valid until it expires."""
 expires.
 """
 

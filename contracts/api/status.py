@@ -51,7 +51,7 @@ class EgressTotals(_StatusModel):
 
 
 class Privacy(_StatusModel):
-    """An (epsilon, delta) differential privacy guarantee. The protected unit is a hospital's whole data set."""
+    """An (epsilon, delta) differential privacy guarantee for a hospital's data set as a whole."""
 
     epsilon: Epsilon
     delta: Delta

@@ -43,7 +43,7 @@ class Payer(TransactionSender):
         threshold = self.views.read(int, "Council", "threshold")
         if (enough := with_quorum(file, CouncilState(members, threshold))) is None:
             raise InvalidGovernanceActionError(
-                f"the order needs the signatures of {threshold} of {', '.join(members)}"
+                f"the action needs the signatures of {threshold} of {', '.join(members)}"
             )
         return self.send(chain.ExecuteAction(enough))
 

@@ -20,7 +20,7 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)
 
-ActionInPath = Annotated[Digest, Path(description="the order's EIP-712 digest")]
+ActionInPath = Annotated[Digest, Path(description="the action's EIP-712 digest")]
 StatusInQuery = Annotated[Literal["waiting"] | None, Query(description="only those that lack signatures")]
 _CallByKind = Annotated[GovernanceCall, Field(discriminator="kind")]
 
@@ -55,7 +55,7 @@ def list_actions(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
     """List governance actions, newest first."""
-    listing = Listing(f"{status or 'all'} orders", (int,))
+    listing = Listing(f"{status or 'all'} actions", (int,))
     with services.database.read() as unit:
         return listing.response(
             load_actions(unit, services.clock, paging.after(listing), paging.limit, status)

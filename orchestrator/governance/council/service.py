@@ -133,7 +133,7 @@ class GovernanceActionService:
             if is_open or (last.status == "executed" and is_in_effect(unit, call)):
                 return last
         elif last is not None and is_open:
-            raise Conflict(f"order {last.action} says otherwise of the same; discard it first")
+            raise Conflict(f"the pending action {last.action} conflicts with this one; discard it first")
         expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_TTL_S
         action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
         return self._response(unit, self._add(unit, action, MAX_ACTIONS).digest)
@@ -146,7 +146,7 @@ class GovernanceActionService:
         """
         known, last = unit[ProjectionRepository].node(node), self._latest_by_topic(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
-            raise Conflict(f"order {last.action} would admit the node; discard it first")
+            raise Conflict(f"action {last.action} would admit the node; discard it first")
         return self.draft(unit, Dismiss(node=node)).action if known and known.admitted else None
 
     def name_node(self, unit: UnitOfWork, node: str, name: str) -> None:
@@ -233,7 +233,7 @@ class GovernanceActionService:
         """
         with self.database.write() as unit:
             if self._response(unit, digest).status in ("sending", "executed"):
-                raise Conflict("the order is on chain, or on its way there")
+                raise Conflict("the action has been sent to the chain")
             unit[GovernanceActionRepository].remove(digest)
 
     def _new_signatures(self, file: GovernanceActionFile, is_admin: bool) -> dict[str, str]:
@@ -250,9 +250,9 @@ class GovernanceActionService:
         for member, signature in new.items():
             claim = SignatureClaim(member, digest, signature)
             if not (file.is_signed_by_key(member) or self.signatures.is_valid(claim)):
-                raise BadSignature(f"neither the key nor a wallet of {member} signed this order")
+                raise BadSignature(f"neither the key nor a wallet of {member} signed this action")
         if known is None and not (new or is_admin):
-            raise NotAllowed("a new order needs a member's signature, or an admin's token")
+            raise NotAllowed("a new action needs a member's signature, or an admin's token")
         if known is None and isinstance(file.action.call, CreateTask):
             check_stored_task(self.artifacts, file.action.call.terms)
         return new
@@ -260,7 +260,7 @@ class GovernanceActionService:
     def _add(self, unit: UnitOfWork, action: GovernanceAction, limit: int) -> GovernanceActionRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
         if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= limit:
-            raise Conflict(f"the hub keeps {limit} orders; discard some, or use `collegium council send`")
+            raise Conflict(f"the hub keeps {limit} actions; discard some, or use `collegium council send`")
         if isinstance(action.call, CreateTask):
             min_s = self.deployment.min_phase_s
             action.call.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
@@ -278,7 +278,7 @@ class GovernanceActionService:
 
     def _response(self, unit: UnitOfWork, digest: str) -> GovernanceActionResponse:
         if (record := unit[GovernanceActionRepository].get(digest)) is None:
-            raise NotFound(f"the hub has no order {digest}")
+            raise NotFound(f"the hub has no governance action {digest}")
         return _responses(unit, [record], self.clock)[0]
 
 

@@ -211,7 +211,7 @@ class DraftService:
                 continue
             if terms is None or last.file.action.call != CreateTask(terms=terms):
                 return InvalidDraftError(
-                    "name", "taken", f"order {last.digest} has this name; discard it first"
+                    "name", "taken", f"action {last.digest} has this name; discard it first"
                 )
         return None
 
