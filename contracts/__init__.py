@@ -1,1 +1,4 @@
-"""What all parties agree on: messages, task specs, adapters, arithmetic and settlement."""
+"""Rules that all parties share: protocol messages, task specs, adapters, aggregation and settlement.
+
+This package does not access the network or start processes.
+"""

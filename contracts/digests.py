@@ -1,4 +1,4 @@
-"""Digests: 32 bytes, written ``0x`` and 64 lower-case hex digits wherever they are text."""
+"""32-byte digests. As text, a digest is ``0x`` followed by 64 lowercase hex digits."""
 
 import hashlib
 import re
@@ -16,17 +16,17 @@ ZERO_DIGEST = "0x" + "00" * 32
 
 
 def format_digest(digest: bytes) -> str:
-    """32 bytes as digest text."""
+    """Format 32 bytes as a ``0x`` hex string."""
     return "0x" + digest.hex()
 
 
 def sha256_digest(data: bytes | memoryview) -> str:
-    """SHA-256 of ``data`` (FIPS 180-4) as digest text."""
+    """Return the SHA-256 (FIPS 180-4) of ``data`` as a ``0x`` hex string."""
     return "0x" + hashlib.sha256(data).hexdigest()
 
 
 def digest_chunks(chunks: Iterable[bytes]) -> str:
-    """The same of bytes that come in pieces."""
+    """Return the SHA-256 of the concatenated chunks as a ``0x`` hex string."""
     sha256 = hashlib.sha256()
     for chunk in chunks:
         sha256.update(chunk)
@@ -34,11 +34,11 @@ def digest_chunks(chunks: Iterable[bytes]) -> str:
 
 
 def file_digest(path: Path) -> str:
-    """The same of a file of any size. Raises OSError."""
+    """Return the SHA-256 of a file as a ``0x`` hex string, without loading it into memory."""
     with path.open("rb") as file:
         return format_digest(hashlib.file_digest(file, "sha256").digest())
 
 
 def is_digest(text: str) -> bool:
-    """Whether ``text`` is digest text."""
+    """Return whether ``text`` is ``0x`` followed by 64 lowercase hex digits."""
     return _DIGEST.fullmatch(text) is not None

@@ -1,29 +1,29 @@
-"""The one error tree of the rules that every party applies."""
+"""Exceptions for violations of the protocol's rules."""
 
 
 class ProtocolError(ValueError):
-    """Something breaks a rule that every party applies.
+    """Base class for input that violates a rule that every party enforces.
 
-    ``code`` is stable and machine-readable; the message is one sentence for a person.
+    ``code`` is a stable, machine-readable identifier; the message is for humans.
     """
 
     code = "contract_violation"
 
 
 class InvalidTaskSpecError(ProtocolError):
-    """A task spec does not follow the schema."""
+    """A task spec does not match the schema."""
 
     code = "invalid_task_spec"
 
 
 class InvalidMessageError(ProtocolError):
-    """A protocol message is malformed, out of range, or carries a wrong signature."""
+    """A protocol message is malformed, out of range or has an invalid signature."""
 
     code = "invalid_message"
 
 
 class InvalidAdapterError(ProtocolError):
-    """An adapter file or its tensors break the manifest."""
+    """An adapter file or its tensors do not match the manifest."""
 
     code = "invalid_adapter"
 
@@ -35,52 +35,52 @@ class NotSafetensorsError(InvalidAdapterError):
 
 
 class NonCanonicalFileError(InvalidAdapterError):
-    """The file holds the right tensors but is not in canonical form."""
+    """An adapter file's header or size differs from the canonical form."""
 
     code = "not_canonical"
 
 
 class MissingTensorError(InvalidAdapterError):
-    """A tensor of the manifest is not in the adapter."""
+    """The adapter lacks a tensor that the manifest lists."""
 
     code = "tensor_missing"
 
 
 class UnexpectedTensorError(InvalidAdapterError):
-    """The adapter holds a tensor that the manifest does not name."""
+    """The adapter contains a tensor that the manifest does not list."""
 
     code = "tensor_unexpected"
 
 
 class ShapeMismatchError(InvalidAdapterError):
-    """A tensor has another shape than the manifest says."""
+    """A tensor's shape differs from the manifest."""
 
     code = "wrong_shape"
 
 
 class DtypeMismatchError(InvalidAdapterError):
-    """A tensor has another dtype than the manifest says."""
+    """A tensor's dtype differs from the manifest."""
 
     code = "wrong_dtype"
 
 
 class NonFiniteError(InvalidAdapterError):
-    """A tensor holds NaN or an infinity."""
+    """A tensor contains NaN or infinity."""
 
     code = "not_finite"
 
 
 class AdapterDigestMismatchError(InvalidAdapterError):
-    """The bytes do not have the digest that was promised."""
+    """An adapter's SHA-256 differs from the expected digest."""
 
     code = "digest_mismatch"
 
 
 class FloatingPointModeError(RuntimeError):
-    """This process computes otherwise than IEEE 754 says, so that its bytes would be nobody else's."""
+    """This process does not follow IEEE 754, so its aggregates would differ from other parties'."""
 
 
 class UnchangedAdapterError(ProtocolError):
-    """A proposal is the round's parent itself."""
+    """A proposed adapter is identical to the round's parent."""
 
     code = "wrong_parent"

@@ -1,13 +1,13 @@
-"""What holds for every part of a task spec."""
+"""Base model for the sections of a task spec."""
 
 from pydantic import BaseModel, ConfigDict
 
 
 class SpecModel(BaseModel):
-    """A part of a spec as somebody wrote it: no unknown fields, and no values that would be read as others.
+    """Immutable, strict pydantic model: unknown fields and type coercion are rejected.
 
-    A field that was not written has its default and is in no digest. So a default never changes: specs
-    that do not name the field would then mean something else under the same digest.
+    Fields left at their default are not part of the spec's digest. A default must therefore never change:
+    existing specs would change their meaning but keep their digest.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, allow_inf_nan=False)

@@ -1,0 +1,1 @@
+"""The adapter file format: tensor manifests and canonical safetensors files."""

@@ -1,4 +1,4 @@
-"""Adapters that stay in their files: a process holds a few tensors of each, however large they are."""
+"""Reading and writing adapter files with only a few tensors in memory at a time."""
 
 import copy
 import mmap
@@ -16,13 +16,21 @@ _CHUNK_BYTES = 1 << 20
 
 
 class FileTensors(Mapping[str, FloatArray]):
-    """Read-only tensors over a memory map. Asking for one frees the pages of those before it.
+    """Read-only mapping of an adapter file's tensors, backed by a memory map.
 
-    These stay valid: the kernel brings a page again when it is read. The file must not change meanwhile.
+    Each lookup releases the pages read so far. Arrays returned earlier stay valid, because the kernel reloads
+    pages on access. The file must not change while it is mapped.
+
+    Args:
+        manifest: The tensors that the file must contain.
+        path: A canonical adapter file.
+
+    Raises:
+        InvalidAdapterError: The file does not match the manifest.
+        OSError: The file cannot be read.
     """
 
     def __init__(self, manifest: Manifest, path: Path) -> None:
-        """Raises InvalidAdapterError as ``Manifest.decode``, and OSError."""
         with path.open("rb") as file:
             chunks = iter(partial(file.read, _CHUNK_BYTES), b"")
             manifest.check_file(path.stat().st_size, chunks)
@@ -31,7 +39,7 @@ class FileTensors(Mapping[str, FloatArray]):
         self._views = manifest.views(self.data)
 
     def subset(self, names: Iterable[str], prefix: str = "") -> Self:
-        """The tensors called ``prefix`` and one of the names, under that name."""
+        """Return a view of the tensors ``prefix + name`` for each of ``names``, keyed by ``name``."""
         subset = copy.copy(self)
         subset._views = {name: self._views[prefix + name] for name in names}
         return subset
@@ -48,11 +56,16 @@ class FileTensors(Mapping[str, FloatArray]):
 
 
 def write_tensors(manifest: Manifest, tensors: Iterable[NamedTensor], path: Path) -> None:
-    """Write the canonical file of tensors that come one after the other, in any order.
+    """Write a canonical adapter file from a stream of tensors.
+
+    Args:
+        manifest: The tensors that the file must contain.
+        tensors: ``(name, array)`` pairs in any order.
+        path: The file to write. It is left incomplete if an error is raised.
 
     Raises:
-        InvalidAdapterError: as ``Manifest.check``; the file is not whole then.
-        OSError: it cannot be written.
+        InvalidAdapterError: A tensor is missing, does not match the manifest or is not finite.
+        OSError: The file cannot be written.
     """
     remaining = {spec.name: (spec, start) for spec, start in manifest.offsets()}
     with path.open("wb") as file:

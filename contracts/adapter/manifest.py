@@ -1,12 +1,12 @@
-"""What an adapter is: the names, shapes and dtypes of its tensors, and its one canonical file.
+"""Adapter manifests (tensor names, shapes and dtypes) and the canonical adapter file.
 
-The canonical file is a safetensors file with the tensors ordered by name, no metadata and a compact
-JSON header padded with spaces to 8 bytes, so that equal adapters have equal bytes and one SHA-256
-digest. The safetensors library orders tensors by dtype first, hence the header is written here (format:
-https://github.com/huggingface/safetensors#format). A file whose head is, byte for byte, the one that the
-manifest asks for needs no parser; any other is read with the library, to say what is wrong with it.
+The canonical file is a safetensors file (https://github.com/huggingface/safetensors#format) with tensors
+sorted by name, no metadata, and a compact JSON header padded with spaces to a multiple of 8 bytes. Equal
+adapters therefore have equal bytes and the same SHA-256 digest.
 
-Nothing here touches a disk: callers pass bytes.
+The header is written here because the safetensors library sorts by dtype first. A file with exactly the
+expected header is read without a parser; the library only parses other files, to diagnose them. This module
+does no file I/O.
 """
 
 import hashlib
@@ -42,7 +42,7 @@ Tensors = Mapping[str, FloatArray]
 NamedTensor = tuple[str, FloatArray]
 
 MOMENTUM_PREFIX = "outer_momentum."
-"""Begins the names of an outer optimiser's tensors, which a parent carries and an adapter never does."""
+"""Name prefix of the outer optimiser's tensors. Parents may contain them; proposals never do."""
 
 DtypeName = Literal["F32", "F16"]
 
@@ -54,7 +54,7 @@ _HEADER_ALIGNMENT_BYTES = 8
 _LENGTH_BYTES = 8
 _CHUNK_BYTES = 1 << 20
 _MAX_DIAGNOSED_BYTES = 16 << 20
-"""A wrong file up to this size is read whole, to say what is wrong with it."""
+"""Invalid files up to this size are loaded completely, for a precise error message."""
 
 TensorName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_.\-]{1,256}$")]
 Dimension = Annotated[int, Field(ge=1, le=1 << 24)]
@@ -69,17 +69,17 @@ class TensorSpec(SpecModel):
 
     @property
     def size_bytes(self) -> int:
-        """Bytes that the tensor's values take in the file."""
+        """Size of the tensor's data in the file."""
         return math.prod(self.shape) * self.numpy_dtype.itemsize
 
     @property
     def numpy_dtype(self) -> np.dtype[np.float32] | np.dtype[np.float16]:
-        """Little-endian, as in the file."""
+        """The little-endian NumPy dtype used in the file."""
         return _NUMPY_DTYPE[self.dtype]
 
 
 class Manifest(SpecModel):
-    """The tensors an adapter of one task has, ordered by name."""
+    """The tensors that every adapter of a task must have, sorted by name."""
 
     tensors: Annotated[tuple[TensorSpec, ...], Field(min_length=1, max_length=8192)]
 
@@ -87,15 +87,15 @@ class Manifest(SpecModel):
     def _check_sorted_and_unique(self) -> Self:
         names = [tensor.name for tensor in self.tensors]
         if names != sorted(set(names)):
-            raise ValueError("the tensors of a manifest are ordered by name, each name once")
+            raise ValueError("a manifest's tensors must be sorted by name, with no duplicate names")
         return self
 
     @classmethod
     def from_tensors(cls, tensors: Tensors) -> Self:
-        """The manifest that ``tensors`` fulfil.
+        """Build the manifest that describes ``tensors``.
 
         Raises:
-            DtypeMismatchError: a tensor is neither float32 nor float16.
+            DtypeMismatchError: A tensor is neither float32 nor float16.
         """
         return cls(
             tensors=tuple(
@@ -105,10 +105,10 @@ class Manifest(SpecModel):
         )
 
     def with_momentum(self) -> "Manifest":
-        """The tensors of a parent with an outer optimiser: these, and a float32 one beside each.
+        """Return this manifest plus one float32 momentum tensor for each of its tensors.
 
         Raises:
-            ValueError: a name gets too long, or there are too many tensors.
+            ValueError: A prefixed name is too long, or there are too many tensors.
         """
         momentum = (
             TensorSpec(name=MOMENTUM_PREFIX + tensor.name, dtype="F32", shape=tensor.shape)
@@ -126,10 +126,11 @@ class Manifest(SpecModel):
         return sum(tensor.size_bytes for tensor in self.tensors)
 
     def check(self, tensors: Tensors) -> None:
-        """Refuse tensors that are not exactly what the manifest says, or not finite.
+        """Validate that ``tensors`` match the manifest exactly and are finite.
 
         Raises:
-            MissingTensorError, UnexpectedTensorError, ShapeMismatchError, DtypeMismatchError, NonFiniteError.
+            InvalidAdapterError: A tensor is missing, unexpected, has the wrong shape or dtype, or is not
+                finite. The subclass tells which.
         """
         expected = {tensor.name: tensor for tensor in self.tensors}
         for name in sorted(expected.keys() - tensors.keys()):
@@ -148,18 +149,18 @@ class Manifest(SpecModel):
                 raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
 
     def encode(self, tensors: Tensors) -> bytes:
-        """The canonical file of an adapter that fulfils the manifest.
+        """Serialize ``tensors`` as a canonical adapter file.
 
         Raises:
-            InvalidAdapterError: as ``check``.
+            InvalidAdapterError: The tensors fail ``check``.
         """
         return b"".join(self.iter_chunks(tensors))
 
     def iter_chunks(self, tensors: Tensors) -> Iterator[Buffer]:
-        """The canonical file in pieces, one after the other, for who writes it to a disk.
+        """Yield the canonical file of ``tensors`` in chunks: the header, then one chunk per tensor.
 
         Raises:
-            InvalidAdapterError: as ``check``, before the first piece.
+            InvalidAdapterError: The tensors fail ``check``. Raised before the first chunk.
         """
         self.check(tensors)
         yield self.file_header()
@@ -167,10 +168,13 @@ class Manifest(SpecModel):
             yield _values(tensors[spec.name])
 
     def iter_chunks_lazily(self, make_tensor: Callable[[str], FloatArray]) -> Iterator[Buffer]:
-        """The canonical file in pieces, of tensors that ``make_tensor`` makes by name, one after the other.
+        """Yield a canonical file in chunks, creating each tensor only when it is needed.
+
+        Args:
+            make_tensor: Returns the tensor with a given name. Called once per tensor, in manifest order.
 
         Raises:
-            InvalidAdapterError: as ``check``, in front of the tensor's own piece.
+            InvalidAdapterError: A tensor fails ``check``. Raised before that tensor's chunk.
         """
         yield self.file_header()
         for spec in self.tensors:
@@ -179,15 +183,20 @@ class Manifest(SpecModel):
             yield _values(tensor)
 
     def decode(self, data: Buffer, *, digest: str | None = None) -> dict[str, FloatArray]:
-        """The tensors in a canonical file by name, checked against the manifest and, if given, the digest.
+        """Parse and validate a canonical adapter file.
 
-        They are read-only views of ``data``, which may be a memory map: nothing is copied.
+        Args:
+            data: The file's contents; may be a memory map.
+            digest: The expected SHA-256, or None to skip that check.
+
+        Returns:
+            The tensors by name, as read-only views of ``data``.
 
         Raises:
-            AdapterDigestMismatchError: the bytes have another SHA-256.
-            NotSafetensorsError: the bytes are no safetensors file.
-            NonCanonicalFileError: the header is not the canonical one.
-            InvalidAdapterError: as ``check``.
+            AdapterDigestMismatchError: The SHA-256 differs from ``digest``.
+            NotSafetensorsError: ``data`` is not a safetensors file.
+            NonCanonicalFileError: The tensors are valid but the header is not canonical.
+            InvalidAdapterError: The tensors fail ``check``.
         """
         if digest is not None and sha256_digest(data) != digest:
             raise _digest_mismatch(digest)
@@ -199,21 +208,27 @@ class Manifest(SpecModel):
         return tensors
 
     def views(self, data: Buffer) -> dict[str, FloatArray]:
-        """The tensors of a file that was checked before, as read-only views; no value is looked at."""
+        """Return read-only views of the tensors in an already validated file, without reading them."""
         return {spec.name: _view(data, start, spec) for spec, start in self.offsets()}
 
     def offsets(self) -> Iterator[tuple[TensorSpec, int]]:
-        """Each tensor, and the byte of the file at which its values begin."""
+        """Yield each tensor's spec with the byte offset of its data in the file."""
         start = len(self.file_header())
         for spec in self.tensors:
             yield spec, start
             start += spec.size_bytes
 
     def check_file(self, size_bytes: int, chunks: Iterable[bytes], *, digest: str | None = None) -> None:
-        """Refuse what ``decode`` refuses, with a piece or two of the file in memory at a time.
+        """Validate a streamed adapter file like ``decode``, holding at most two chunks in memory.
+
+        Args:
+            size_bytes: The file's total size.
+            chunks: The file's contents, in chunks of any size.
+            digest: The expected SHA-256, or None to skip that check.
 
         Raises:
-            InvalidAdapterError: as ``decode``. Of a large file with another head, only that it has one.
+            InvalidAdapterError: See ``decode``. A large file with the wrong header or size is not diagnosed
+                further and raises ``NonCanonicalFileError``.
         """
         file, head = _ChunkReader(chunks), self.file_header()
         prefix = file.read(len(head))
@@ -221,7 +236,7 @@ class Manifest(SpecModel):
             if size_bytes <= _MAX_DIAGNOSED_BYTES:
                 self.decode(prefix + file.read(size_bytes), digest=digest)
             raise NonCanonicalFileError(
-                f"the adapter's file has {size_bytes} bytes and is not the one of the task's tensors, "
+                f"the adapter's file has {size_bytes} bytes and does not match the task's canonical file, "
                 f"which has {self.file_bytes}"
             )
         not_finite = None
@@ -232,16 +247,20 @@ class Manifest(SpecModel):
                 )
                 if not np.isfinite(values).all():
                     not_finite = not_finite or spec.name
-        # First: bytes that went bad on a disk say nothing about who made the adapter.
+        # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
         if digest is not None and format_digest(file.sha256.digest()) != digest:
             raise _digest_mismatch(digest)
         if not_finite is not None:
             raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
 
     def extract_from(self, source: "Manifest", chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """The canonical file in pieces, out of that of ``source``, which has these tensors and more.
+        """Stream this manifest's canonical file out of a file that has additional tensors.
 
-        Bytes are copied; none is checked.
+        Bytes are copied without validation.
+
+        Args:
+            source: The manifest of the input file; a superset of this one.
+            chunks: The input file's contents.
         """
         file, wanted = _ChunkReader(chunks), set(self.tensors)
         file.read(len(source.file_header()))
@@ -253,18 +272,18 @@ class Manifest(SpecModel):
                     yield values
 
     def _raise_diagnosis(self, data: Buffer) -> NoReturn:
-        """Say what is wrong with a file that does not have the canonical head and length."""
+        """Raise the most specific error for a file whose header or size is not canonical."""
         try:
             tensors = safetensors.numpy.load(bytes(data))
         except (SafetensorError, KeyError, ValueError, TypeError, OverflowError) as error:
-            # The library quotes the header, whose text the file's maker chose.
+            # The library's message quotes the header, which is untrusted.
             reason = sanitize_excerpt(str(error))
             raise NotSafetensorsError(f"the adapter is not a safetensors file: {reason}") from error
         self.check(tensors)
         raise NonCanonicalFileError("the adapter's tensors are right but its file is not in canonical form")
 
     def file_header(self) -> bytes:
-        """The canonical file up to the first tensor's values."""
+        """Return the bytes that precede the tensor data: the length prefix and the JSON header."""
         header = self._header()
         return len(header).to_bytes(_LENGTH_BYTES, "little") + header
 
@@ -284,7 +303,7 @@ class Manifest(SpecModel):
 
 
 class _ChunkReader:
-    """Pieces of any size, read by the byte; ``sha256`` is of the pieces that were begun."""
+    """File-like reader over chunks. ``sha256`` covers every chunk fetched so far."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
@@ -292,7 +311,7 @@ class _ChunkReader:
         self.sha256 = hashlib.sha256()
 
     def read(self, size_bytes: int) -> bytes:
-        """So many bytes, or what is left."""
+        """Read ``size_bytes`` bytes, or fewer at the end of the stream."""
         while len(self._rest) < size_bytes and (chunk := next(self._chunks, None)) is not None:
             self.sha256.update(chunk)
             self._rest += chunk
@@ -306,12 +325,12 @@ def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:
 
 
 def adapter_digest(data: bytes) -> str:
-    """Digest of an adapter: SHA-256 of its canonical file."""
+    """Return an adapter's digest: the SHA-256 of its canonical file."""
     return sha256_digest(data)
 
 
 def _view(data: Buffer, start: int, spec: TensorSpec) -> FloatArray:
-    """A tensor as a read-only view; copied only where it lies at an address its dtype cannot have."""
+    """Return a read-only view of a tensor, or a copy if its data is misaligned."""
     dtype = spec.numpy_dtype
     flat = np.frombuffer(data, dtype=dtype, count=math.prod(spec.shape), offset=start)
     values: NDArray[np.generic] = flat if flat.flags.aligned else flat.copy()

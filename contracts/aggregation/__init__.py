@@ -1,10 +1,12 @@
-"""The arithmetic every party must reproduce bit for bit, one rule a file.
+"""Aggregation rules that every party can reproduce bit for bit; one module per rule.
 
-A rule gets arrays and gives arrays; reading files is the caller's work, and arrays may be memory maps.
-Whatever the rule, the order is ascending by node address, equal digests count once, and a result that is
-not finite is refused. No rule leaves a sum that rounds to BLAS or to a NumPy reduction, whose order a machine
-chooses: what they multiply and add is exact (``exact_products``). Memory stays at the result and some blocks,
-however many contributions there are; where updates are folded, at the result and two modules.
+Rules take and return arrays, which may be memory maps; they do no file I/O. Every rule processes
+contributions in ascending order of node address, counts identical adapters once, and rejects a non-finite
+result.
+
+No inexact sum is left to BLAS or a NumPy reduction, whose summation order depends on the machine (see
+``exact_products``). Memory use is the result plus a few blocks, regardless of the number of contributions; in
+the ``updates`` space it is the result plus the factors of two modules.
 """
 
 from contracts.aggregation.contribution import Contribution, aggregate, iter_aggregate

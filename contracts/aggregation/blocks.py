@@ -1,8 +1,9 @@
-"""Walks over adapters block by block, so that memory does not grow with their number or size.
+"""Blockwise iteration over adapters, which keeps memory use independent of their number and size.
 
-Legend: N contributions, B elements of a block. A block is a run of at most ``block`` elements of one tensor
-in row-major order; tensors follow one another by name. Elementwise work gives the same bytes whatever the
-block's size.
+A block is a run of at most ``block`` elements of one tensor in row-major order. Tensors are visited by name.
+Elementwise results do not depend on the block size.
+
+Shape suffixes: N contributions, B elements of a block.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -15,16 +16,16 @@ from contracts.errors import FloatingPointModeError, NonFiniteError
 
 Float64Array = NDArray[np.float64]
 Kernel = Callable[[Sequence[FloatArray]], Float64Array]
-"""N rows of one block, in the tensors' dtype → the block of the result in float64, of the same length."""
+"""Maps one block of each of N adapters, in the tensors' dtype, to the float64 result block."""
 
 BLOCK = 1 << 15
-"""Two float64 rows and one float32 row of this length fit a core's cache together."""
+"""Default block length: two float64 rows and one float32 row fit in a core's cache."""
 
 
 def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArray]]:
-    """The rows of every block of every tensor, tensors by name.
+    """Yield the corresponding blocks of all adapters, as N 1-D arrays of at most ``block`` elements.
 
-    A tensor that is not contiguous is copied while it is walked over; all others are only looked at.
+    The blocks are views, except that a non-contiguous tensor is copied.
     """
     for name in sorted(adapters_N[0]):
         flat_N = [adapter[name].reshape(-1) for adapter in adapters_N]
@@ -33,13 +34,21 @@ def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArra
 
 
 def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK) -> dict[str, FloatArray]:
-    """The tensors that ``kernel`` makes block by block: names, shapes and dtypes of the first adapter.
+    """Apply an elementwise kernel to N adapters, block by block.
 
-    Each block is cast once. A cast that overflows is refused; one that underflows to −0 becomes +0, so
-    that no result depends on the sign of a zero, which np.minimum and np.maximum leave open.
+    Each result block is cast once. −0 becomes +0, because ``np.minimum`` and ``np.maximum`` leave the sign of
+    a zero unspecified.
+
+    Args:
+        adapters_N: Adapters with identical names and shapes.
+        kernel: Computes one result block from N input blocks.
+        block: Elements per block.
+
+    Returns:
+        Tensors with the names, shapes and dtypes of the first adapter.
 
     Raises:
-        NonFiniteError: the result holds NaN or an infinity after the cast.
+        NonFiniteError: The result contains NaN or infinity, or overflows in the cast.
     """
     result: dict[str, FloatArray] = {}
     rows_of_block = blocks(adapters_N, block)
@@ -59,12 +68,12 @@ def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK
 
 
 def require_ieee_arithmetic() -> None:
-    """Refuse to compute where subnormal numbers count as zero.
+    """Check that this thread does not flush subnormal numbers to zero.
 
-    A library that was built for speed can switch the whole thread to that when it is loaded.
+    Loading a library built with ``-ffast-math`` can enable that mode, which would change results.
 
     Raises:
-        FloatingPointModeError: they do.
+        FloatingPointModeError: Subnormal numbers are flushed.
     """
     smallest_normal = np.array([np.finfo(np.float64).tiny])
     subnormal = np.array([np.finfo(np.float32).smallest_subnormal])
@@ -73,7 +82,7 @@ def require_ieee_arithmetic() -> None:
 
 
 class Scratch:
-    """The rows that a kernel uses again and again; one walk at a time."""
+    """Reusable buffers of ``block`` elements for a kernel. Not thread-safe."""
 
     def __init__(self, block: int = BLOCK) -> None:
         self._total_B = np.empty(block)
@@ -81,17 +90,17 @@ class Scratch:
         self._near_B = {dtype: np.empty(block, dtype=dtype) for dtype in (np.float32, np.float16)}
 
     def zeros(self, length: int) -> Float64Array:
-        """The running total, at +0."""
+        """Return the float64 accumulator, reset to +0."""
         total = self._total_B[:length]
         total.fill(0.0)
         return total
 
     def widened(self, row: FloatArray) -> Float64Array:
-        """``row`` in float64, which holds every float32 and float16 exactly."""
+        """Return ``row`` converted exactly to float64. The next call overwrites the result."""
         wide, near = self._wide_B, self._near_B[row.dtype.type]
         if row.size < wide.size:
             wide, near = wide[: row.size], near[: row.size]
-        # Processors fetch ahead for a plain copy better than for a conversion: both together are faster.
+        # CPUs prefetch better for a plain copy than for a conversion, so copying first is faster.
         np.copyto(near, row)
         np.copyto(wide, near)
         return wide

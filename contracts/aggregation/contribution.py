@@ -1,4 +1,7 @@
-"""The contributions of a round and their aggregate: what holds for every rule."""
+"""Entry point of aggregation: validates the contributions and applies the task's rule.
+
+Shape suffix: N contributions.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
@@ -28,16 +31,20 @@ from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismatchError, UnexpectedTensorError
 
 MAX_WEIGHT = 1 << 29
-"""Weights stay below this: their products with a float32 are then exact in float64."""
+"""Exclusive limit on weights, so that a weight times a float32 is exact in float64."""
 _GROUP_BYTES = 4 << 20
-"""Of each adapter, what is folded at a time; a larger tensor goes alone."""
+"""Bytes of each adapter that are aggregated at a time. A larger tensor forms its own group."""
 
 
 @dataclass(frozen=True)
 class Contribution:
-    """One node's adapter in an aggregate: node address text, adapter digest, tensors, weight.
+    """One node's input to an aggregation.
 
-    Rules that know no weights ignore ``weight``. Where all weights are 0, all count the same.
+    Attributes:
+        node: The node's address.
+        digest: The adapter's digest.
+        tensors: The adapter's tensors.
+        weight: Ignored by unweighted rules. If all weights are 0, they count as equal.
     """
 
     node: str
@@ -49,18 +56,25 @@ class Contribution:
 def aggregate(
     rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
 ) -> dict[str, FloatArray]:
-    """The aggregate of ``contributions`` under the task's rule; same names, shapes and dtypes.
+    """Aggregate the contributions with the task's rule. The result is bit-identical on every machine.
 
-    ``parent`` is the adapter the contributions were trained from; rules about updates measure from it.
-    The order in which contributions come does not matter. Of equal digests the first node's counts, with
-    the least of their weights. Fewer contributions than the rule asks for are no error: each rule says
-    what it does then.
+    Contributions with the same digest count once, under the lowest node address and with the smallest of
+    their weights. Having fewer than ``rule.min_contributions`` is not an error; each rule documents its
+    fallback.
+
+    Args:
+        rule: The aggregation rule and its parameters.
+        contributions: The adapters to aggregate, in any order.
+        parent: The adapter they were trained from. Norms and distances are measured from it.
+
+    Returns:
+        Tensors with the names, shapes and dtypes of ``parent``.
 
     Raises:
-        ValueError: there is nothing to aggregate, a node contributes twice, or a weight is out of range.
-        InvalidAdapterError: names, shapes or dtypes differ from the parent's, or a contribution or the result
-            holds NaN or an infinity.
-        FloatingPointModeError: this process does not compute as IEEE 754 says.
+        ValueError: There are no contributions, a node contributes twice, or a weight is out of range.
+        InvalidAdapterError: Names, shapes or dtypes differ from the parent's, or a contribution or the result
+            is not finite.
+        FloatingPointModeError: This process does not follow IEEE 754.
     """
     return dict(iter_aggregate(rule, contributions, parent=parent))
 
@@ -68,7 +82,13 @@ def aggregate(
 def iter_aggregate(
     rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
 ) -> Iterator[NamedTensor]:
-    """The tensors of ``aggregate`` one after the other, for who has no room for all. Errors as there."""
+    """Yield the tensors of ``aggregate`` one at a time, to save memory. Raises the same errors.
+
+    Args:
+        rule: The aggregation rule and its parameters.
+        contributions: The adapters to aggregate, in any order.
+        parent: The adapter they were trained from.
+    """
     require_ieee_arithmetic()
     distinct = _distinct_in_node_order(contributions)
     if not distinct:
@@ -82,14 +102,14 @@ def iter_aggregate(
         case TrimmedMean(trim=trim):
             return _aggregate_in_groups(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
         case Mean(space="factors"):
-            # The weighted mean gives the same bytes, in more time.
+            # Same result as the weighted mean, but faster.
             return _aggregate_in_groups(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
     coefficients_N = _coefficients(rule, adapters_N, weights_N, parent)
     total = _total(weights_N if isinstance(rule, NormClippedMean) else coefficients_N)
-    # Of clipped updates the parent has the rest.
+    # With norm clipping, the parent receives the weight that was clipped away.
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
@@ -100,7 +120,7 @@ def iter_aggregate(
 def _aggregate_in_groups(
     apply_rule: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
 ) -> Iterator[NamedTensor]:
-    """What an elementwise rule makes of the adapters, a few tensors at a time."""
+    """Apply an elementwise rule to a few tensors at a time."""
     groups: list[list[str]] = []
     free_bytes = 0
     for name in sorted(adapters_N[0]):
@@ -120,7 +140,7 @@ def _coefficients(
     weights_N: Sequence[int],
     parent: Tensors,
 ) -> list[float]:
-    """How much of each contribution the rule takes, in shares of their sum."""
+    """Return the unnormalized coefficient that the rule gives each contribution."""
     if isinstance(rule, Mean | WeightedMean):
         return [float(weight) for weight in weights_N]
     products = (
@@ -139,7 +159,7 @@ def _coefficients(
 
 
 def _total(values: Sequence[float]) -> float:
-    # Not sum(): from Python 3.12 on it compensates, and would give other bits than a plain loop.
+    # Avoid sum(): it uses compensated summation since Python 3.12, so its result depends on the version.
     total = 0.0
     for value in values:
         total += value
@@ -150,11 +170,11 @@ def _distinct_in_node_order(contributions: Sequence[Contribution]) -> list[Contr
     ordered = sorted(contributions, key=lambda contribution: int(contribution.node, 16))
     nodes = [int(contribution.node, 16) for contribution in ordered]
     if len(set(nodes)) != len(nodes):
-        raise ValueError("a node contributes at most once to an aggregate")
+        raise ValueError("a node may contribute at most once to an aggregate")
     distinct: dict[str, Contribution] = {}
     for contribution in ordered:
         if not 0 <= contribution.weight < MAX_WEIGHT:
-            raise ValueError(f"a weight is at least 0 and below {MAX_WEIGHT}")
+            raise ValueError(f"a weight must be at least 0 and below {MAX_WEIGHT}")
         first = distinct.setdefault(contribution.digest, contribution)
         if contribution.weight < first.weight:
             distinct[contribution.digest] = replace(first, weight=contribution.weight)

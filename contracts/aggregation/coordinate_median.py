@@ -7,13 +7,12 @@ from contracts.aggregation.trimmed_mean import trimmed_mean
 
 
 def coordinate_median(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:
-    """The median of each coordinate; with an even number of contributions the mean of the middle two.
+    """Return the coordinate-wise median of N ≥ 1 adapters.
 
-    Yin et al. 2018, "Byzantine-Robust Distributed Learning" (arXiv:1803.01498). It is the trimmed mean that
-    trims all it can, and works with any number of contributions from one on. The middle two are added and
-    halved in float64, so that they cannot overflow.
+    Yin et al. 2018, "Byzantine-Robust Distributed Learning" (arXiv:1803.01498). Implemented as a maximally
+    trimmed mean. For even N, the middle two values are averaged in float64, which cannot overflow.
 
     Raises:
-        NonFiniteError: a contribution or the result holds NaN or an infinity.
+        NonFiniteError: A contribution or the result is not finite.
     """
     return trimmed_mean(adapters_N, len(adapters_N))

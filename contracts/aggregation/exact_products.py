@@ -1,10 +1,12 @@
-"""Products of matrices that are exact, so that every BLAS, kernel and number of threads gives the same bits.
+"""Exact matrix products, which are bit-identical for every BLAS, CPU and thread count.
 
-Numbers are rounded to whole multiples of a power of two, of so few bits that every product and every partial
-sum fits the 53 bits of a float64. Then no step rounds, so no order matters, and a fused multiplication and
-addition is no other than two. The idea is from Ozaki et al. 2012, "Error-free transformations of matrix
-multiplication by using fast routines of matrix multiplication" (Numerical Algorithms 59); they split a number
-into several such parts, and here one is enough.
+Inputs are rounded to integer multiples of a power of two (the unit), with so few bits that every product and
+partial sum fits in the 53 bits of a float64. No operation then rounds, so neither summation order nor fused
+multiply-add affects the result. Based on Ozaki et al. 2012, "Error-free transformations of matrix
+multiplication by using fast routines of matrix multiplication" (Numerical Algorithms 59), with one slice per
+number instead of several.
+
+Shape suffixes: Q rows, D inner dimension, S columns.
 """
 
 import contextlib
@@ -19,16 +21,24 @@ from contracts.errors import NonFiniteError
 
 FLOAT64_BITS = 53
 BITS = 20
-"""Of a rounded number, counted from the greatest of those with the same unit."""
+"""Bits kept by rounding, relative to the largest magnitude that shares the unit."""
 TERMS = 1 << (FLOAT64_BITS - 2 * BITS)
-"""So many products of two such numbers are added up exactly."""
+"""The number of products of rounded values that can be summed exactly."""
 
 
 def rounding_unit(values: NDArray[np.floating], bits: int = BITS, axis: int | None = None) -> Float64Array:
-    """The power of two of which the greatest number is at most 2^bits: of all, or along an axis, which stays.
+    """Return the power of two ``unit`` for which the largest magnitude is at most ``2**bits * unit``.
+
+    Args:
+        values: The values to be rounded.
+        bits: The precision to keep.
+        axis: Compute one unit per slice along this axis, or None for a single unit.
+
+    Returns:
+        A float64 array that broadcasts against ``values``.
 
     Raises:
-        NonFiniteError: there is NaN or an infinity.
+        NonFiniteError: ``values`` contains NaN or infinity.
     """
     greatest = np.maximum(values.max(axis=axis, keepdims=True), -values.min(axis=axis, keepdims=True))
     if not np.isfinite(greatest).all():
@@ -38,17 +48,18 @@ def rounding_unit(values: NDArray[np.floating], bits: int = BITS, axis: int | No
 
 
 def round_to(units: Float64Array, values: Float64Array) -> None:
-    """Round to whole multiples of the units, in place; to even where two are as near."""
-    # Of this sum the last bit is worth a unit: adding rounds to it, and subtracting is exact.
+    """Round ``values`` in place to integer multiples of ``units``, with ties to even."""
+    # The last bit of this addend is worth one unit: adding it rounds, and subtracting it is exact.
     addend = units * (1.5 * 2.0 ** (FLOAT64_BITS - 1))
     np.add(values, addend, out=values)
     np.subtract(values, addend, out=values)
 
 
 def product(left_QD: Float64Array, right_DS: Float64Array) -> Float64Array:
-    """left · right; (Q, S). Each row of left and column of right has one unit, and ``BITS``.
+    """Return ``left_QD @ right_DS`` reproducibly, with shape (Q, S).
 
-    Pieces of ``TERMS`` are exact; they are added one after the other.
+    Each row of ``left_QD`` and each column of ``right_DS`` must be rounded to ``BITS`` with one unit. Chunks
+    of ``TERMS`` along D are multiplied exactly and then added in order.
     """
     total_QS = left_QD[:, :TERMS] @ right_DS[:TERMS]
     for start in range(TERMS, right_DS.shape[0], TERMS):
@@ -57,15 +68,15 @@ def product(left_QD: Float64Array, right_DS: Float64Array) -> Float64Array:
 
 
 def single_threaded_blas() -> contextlib.AbstractContextManager[object]:
-    """Keep BLAS from starting threads: they wait for one another busily, which a loaded machine pays for."""
+    """Return a context manager that limits BLAS to one thread; its spin-waiting is slow under load."""
     limits: contextlib.AbstractContextManager[object] = _thread_pools().limit(limits=1, user_api="blas")
     return limits
 
 
 @cache
 def _thread_pools() -> Any:
-    """Those of the libraries that are loaded; to find them takes a millisecond."""
-    # Late: only rules that multiply matrices need it.
+    """Return the controller of the loaded libraries' thread pools; cached, as discovery takes 1 ms."""
+    # Imported lazily: only rules that multiply matrices need it.
     from threadpoolctl import ThreadpoolController
 
     return ThreadpoolController()

@@ -1,7 +1,9 @@
-"""The factors of LoRA updates in an adapter's tensors, and many of them on top of one another.
+"""Helpers for the LoRA factors in an adapter.
 
-A module's update is B · A (times the task's scale): ``NAME.lora_A.weight`` has shape (R, I),
-``NAME.lora_B.weight`` (O, R). Legend: R rank, I inputs and O outputs of a module, N adapters, S = N · R.
+A module's update is B · A, times the task's scale. ``NAME.lora_A.weight`` has shape (R, I) and
+``NAME.lora_B.weight`` has shape (O, R).
+
+Shape suffixes: R rank, I inputs, O outputs, D either I or O, N adapters, S = N · R, Q rows of an operand.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -14,12 +16,16 @@ from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, ro
 
 _A, _B = ".lora_A.weight", ".lora_B.weight"
 _MAX_CUBED_RANKS = 1 << 29
-"""Of all modules together. To fold a module takes time by the cube of its rank, also where its tensors are
-tiny. So many take a minute for 16 proposals, and each voter folds them 17 times."""
+"""Limit on the sum of rank³ over all modules. Refitting a module takes O(rank³) time even if its tensors are
+tiny. At the limit, 16 proposals take a minute, and each voter aggregates them 17 times.
+"""
 
 
 def allocate_stack_buffers(tensors: Tensors, count: int) -> tuple[Float64Array, Float64Array]:
-    """Room for stacks of so many A, and of so many B, of any module: new memory for each takes long."""
+    """Allocate float64 buffers for stacking ``count`` A factors and ``count`` B factors of any module.
+
+    The buffers are reused across modules, because allocating fresh memory for each is slow.
+    """
     names = factor_names(tensors.keys())
     return (
         np.empty(count * max(tensors[a].size for a, _ in names)),
@@ -28,50 +34,53 @@ def allocate_stack_buffers(tensors: Tensors, count: int) -> tuple[Float64Array, 
 
 
 def factor_names(names: Collection[str]) -> list[tuple[str, str]]:
-    """The names of each module's A and B, in the order of the tensors' names.
+    """Return the ``(A, B)`` tensor names of each LoRA module, sorted by name.
 
     Raises:
-        ValueError: a tensor is no factor, or its other one is missing.
+        ValueError: A tensor is not a LoRA factor, or its counterpart is missing.
     """
     for name in names:
         other = name.removesuffix(_A) + _B if name.endswith(_A) else name.removesuffix(_B) + _A
         if other not in names:
-            raise ValueError(f"tensor {name} is not one of two factors of a LoRA update")
+            raise ValueError(f"tensor {name} is not part of a lora_A/lora_B pair")
     return [(name, name.removesuffix(_A) + _B) for name in sorted(names) if name.endswith(_A)]
 
 
 def validate_lora_shapes(shapes: Mapping[str, tuple[int, ...]]) -> None:
-    """Refuse tensors, given by their names and shapes, whose updates no round could fold.
+    """Check that tensors with these names and shapes can be aggregated in the ``updates`` space.
 
     Raises:
-        ValueError: they are not the factors of updates, or their ranks are too high.
+        ValueError: They are not pairs of LoRA factors, or their ranks are too high.
     """
     modules = factor_names(shapes.keys())
     for a, b in modules:
         if len(shapes[a]) != 2 or len(shapes[b]) != 2 or shapes[a][0] != shapes[b][1]:
-            raise ValueError(f"the shapes of {a} and {b} are not those of two factors of one update")
+            raise ValueError(f"the shapes of {a} and {b} must be (rank, inputs) and (outputs, rank)")
     if sum(shapes[a][0] ** 3 for a, _ in modules) > _MAX_CUBED_RANKS:
         raise ValueError(
-            f"updates of {len(modules)} modules with such ranks take too long to fold; "
-            "take a lower rank, fewer modules, or the space factors"
+            f"the ranks of these {len(modules)} modules are too high to aggregate as updates; "
+            "use a lower rank, fewer target_modules, or aggregation space 'factors'"
         )
 
 
 class Stack:
-    """N matrices of shape (R, D) on top of one another, each rounded for exact products."""
+    """N matrices of shape (R, D), rounded for exact products and stacked into shape (S, D).
+
+    Args:
+        matrices_N: The matrices.
+        buffer: A 1-D float64 array of at least S · D elements, which the stack overwrites.
+
+    Raises:
+        NonFiniteError: A matrix contains NaN or infinity.
+    """
 
     def __init__(self, matrices_N: Sequence[FloatArray], buffer: Float64Array) -> None:
-        """``buffer`` is one row of numbers, as many as there are or more, which the stack writes to.
-
-        Raises:
-            NonFiniteError: a matrix holds NaN or an infinity.
-        """
         self.count = len(matrices_N)
         self.rank, columns = matrices_N[0].shape
         num_rows = self.count * self.rank
         self.values_SD: Float64Array = buffer[: num_rows * columns].reshape(num_rows, columns)
         self._units_S1: Float64Array = np.empty((self.count * self.rank, 1))
-        # One after the other, so that each stays in the cache until it is rounded.
+        # Copy and round one matrix at a time, while it is still in the cache.
         for index, matrix_RD in enumerate(matrices_N):
             rows, unit = self.rows(index), rounding_unit(matrix_RD)
             np.copyto(self.values_SD[rows], matrix_RD)
@@ -79,17 +88,20 @@ class Stack:
             self._units_S1[rows] = unit
 
     def rows(self, index: int) -> slice:
-        """Where the matrix with this index is."""
+        """Return the rows of ``values_SD`` that hold the matrix at ``index``."""
         return slice(index * self.rank, (index + 1) * self.rank)
 
     def times(self, factor_QD: Float64Array) -> Float64Array:
-        """factor · matrixᵀ for each matrix, of a factor with rounded rows: (Q, N, R)."""
+        """Return ``factor_QD @ matrix.T`` for each matrix, shape (Q, N, R). The factor must be rounded."""
         return product(factor_QD, self.values_SD.T).reshape(len(factor_QD), self.count, self.rank)
 
     def combined(self, coefficients_QNR: Float64Array) -> Float64Array:
-        """Σ coefficients · matrix over the matrices: (Q, D). The coefficients are rounded for it."""
+        """Return the sum of ``coefficients @ matrix`` over all matrices, shape (Q, D).
+
+        The coefficients are rounded first, so that the sum is exact.
+        """
         coefficients_QS = coefficients_QNR.reshape(-1, self.count * self.rank) * self._units_S1[:, 0]
-        # All of a row's terms count in one unit, so that their sum is exact too.
+        # Give all terms of a row the same unit, so that their sum is exact too.
         bits = FLOAT64_BITS - BITS - (coefficients_QS.shape[1] - 1).bit_length()
         round_to(rounding_unit(coefficients_QS, bits, axis=1), coefficients_QS)
         coefficients_QS /= self._units_S1[:, 0]

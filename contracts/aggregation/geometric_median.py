@@ -13,13 +13,21 @@ from contracts.aggregation.spec import MILLION
 def geometric_median(
     products_NN: Float64Array, weights_N: Sequence[int], iterations: int, smoothing_millionths: int
 ) -> list[float]:
-    """Coefficients of nearly the point with the least Σ weight · ‖x − point‖₂ over N contributions.
+    """Return coefficients that approximate the point minimizing Σ weight · ‖x − point‖₂.
 
-    Weiszfeld 1937, "Sur le point pour lequel la somme des distances de n points donnés est minimum", smoothed
-    as in Pillutla et al. 2022, "Robust Aggregation for Federated Learning" (arXiv:1912.13445): each step
-    is the mean by weight / max(smoothing, distance from the last point). The first point takes for the
-    distance each contribution's median distance from the others, not the mean of all: an attacker moves a
-    mean as far as it likes, and a fixed number of steps could not walk all the way back.
+    Uses Weiszfeld's algorithm (1937), smoothed as in Pillutla et al. 2022, "Robust Aggregation for Federated
+    Learning" (arXiv:1912.13445): each step is a mean weighted by weight / max(smoothing, distance to the
+    previous point). The first step uses each contribution's median distance to the others. Starting from the
+    mean would be unsafe: an attacker can move it further than a fixed number of steps can undo.
+
+    Args:
+        products_NN: Gram matrix of the N updates.
+        weights_N: Weight of each contribution.
+        iterations: Number of Weiszfeld steps.
+        smoothing_millionths: Lower limit on distances, times 10⁶.
+
+    Returns:
+        One unnormalized coefficient per contribution.
     """
     smoothing = smoothing_millionths / MILLION
     distances = _median_distances(squared_distances(products_NN))
@@ -29,7 +37,7 @@ def geometric_median(
 
 
 def _median_distances(squared_NN: Float64Array) -> list[float]:
-    """Each contribution's lower median distance from the others; 0 where there is no other."""
+    """Return each contribution's lower median distance to the others, or 0 if it is alone."""
     indices = range(len(squared_NN))
     medians: list[float] = []
     for index in indices:
@@ -39,7 +47,7 @@ def _median_distances(squared_NN: Float64Array) -> list[float]:
 
 
 def _distances_from(products_NN: Float64Array, coefficients_N: Sequence[float]) -> list[float]:
-    """The distance of each contribution from the point Σ coefficient · x / Σ coefficient."""
+    """Return each contribution's distance to the mean weighted by ``coefficients_N``."""
     total, with_point_N = 0.0, np.zeros(len(products_NN))
     for coefficient, products_N in zip(coefficients_N, products_NN, strict=True):
         total += coefficient

@@ -1,9 +1,9 @@
-"""Inner products between contributions' updates, from which lengths and distances follow.
+"""Gram matrices of the contributions' updates, from which norms and distances are derived.
 
-Both kinds are made of exact products of numbers rounded to 20 bits (``exact_products``): a length or a
-distance is right to about a millionth of the longer update. Exact sums are added one after the other.
+Values are rounded to 20 bits and multiplied exactly (see ``exact_products``), and the partial sums are added
+in a fixed order. Norms and distances are accurate to about 1e-6 of the longer update.
 
-Legend: N contributions, B elements of a block, R rank of a module, S = N · R.
+Shape suffixes: N contributions, B elements of a block, R rank of a module, S = N · R.
 """
 
 from collections.abc import Sequence
@@ -17,10 +17,10 @@ from contracts.aggregation.factors import Stack, allocate_stack_buffers, factor_
 
 
 def factor_gram_matrix(adapters_N: Sequence[Tensors], parent: Tensors) -> Float64Array:
-    """Σ (x − parent) · (y − parent) over all elements of each two of N adapters: (N, N).
+    """Return the (N, N) inner products of ``adapter - parent``, with all tensors flattened.
 
     Raises:
-        NonFiniteError: an adapter holds NaN or an infinity.
+        NonFiniteError: An adapter contains NaN or infinity.
     """
     updates_NB, parent_B = np.empty((len(adapters_N), TERMS)), np.empty(TERMS)
     total_NN = np.zeros((len(adapters_N), len(adapters_N)))
@@ -37,13 +37,14 @@ def factor_gram_matrix(adapters_N: Sequence[Tensors], parent: Tensors) -> Float6
 
 
 def update_gram_matrix(adapters_N: Sequence[Tensors], parent: Tensors) -> Float64Array:
-    """The same of the updates B · A less the parent's, which are never formed: (N, N).
+    """Return the (N, N) inner products of each adapter's LoRA updates B · A minus the parent's.
 
-    ⟨B₁A₁, B₂A₂⟩ is the sum of the elementwise product of B₁ᵀB₂ and A₁A₂ᵀ, which are as small as the rank.
+    The updates are never materialized: ⟨B₁A₁, B₂A₂⟩ is the sum of the elementwise product of the R × R
+    matrices B₁ᵀB₂ and A₁A₂ᵀ.
 
     Raises:
-        NonFiniteError: an adapter holds NaN or an infinity.
-        ValueError: the tensors are not the factors of updates.
+        NonFiniteError: An adapter contains NaN or infinity.
+        ValueError: The tensors are not LoRA factors.
     """
     # The parent comes last.
     points = [*adapters_N, parent]
@@ -66,16 +67,16 @@ def update_gram_matrix(adapters_N: Sequence[Tensors], parent: Tensors) -> Float6
 
 
 def squared_distances(products_NN: Float64Array) -> Float64Array:
-    """Of each two updates, from their inner products; (N, N)."""
+    """Convert an (N, N) Gram matrix to the (N, N) pairwise squared distances."""
     squares_N = np.diag(products_NN)
     return np.maximum(squares_N[:, None] + squares_N - 2 * products_NN, 0)
 
 
 def pairwise_sum(values: Float64Array) -> Float64Array:
-    """Sums along the last axis by one fixed tree, which overwrites the values.
+    """Sum along the last axis in a fixed order, overwriting ``values``.
 
-    While more than one element is left, the second half is added onto the first; the middle one of an odd
-    number waits. np.sum chooses its order by machine.
+    Repeatedly adds the second half onto the first; an odd middle element is carried over. ``np.sum`` cannot
+    be used, because its order depends on the machine.
     """
     length = values.shape[-1]
     while length > 1:

@@ -1,4 +1,4 @@
-"""Krum and multi-Krum: the contributions that are nearest to their neighbours."""
+"""Krum and multi-Krum: select the contributions that are closest to their neighbours."""
 
 from collections.abc import Sequence
 
@@ -7,21 +7,31 @@ from contracts.aggregation.inner_products import squared_distances
 
 
 def krum(products_NN: Float64Array, byzantine: int) -> list[float]:
-    """Coefficients that take the contribution with the least Krum score and no other.
+    """Return one-hot coefficients that select the contribution with the lowest Krum score.
 
-    Blanchard et al. 2017, "Machine Learning with Adversaries" (NeurIPS; arXiv:1703.02757). The proof needs
-    N > 2 · byzantine + 2; with fewer contributions the rule goes on as ``ranking`` says and promises nothing.
+    Blanchard et al. 2017, "Machine Learning with Adversaries" (arXiv:1703.02757). The guarantee needs N > 2 ·
+    byzantine + 2. With fewer contributions the rule still runs (see ``ranking``), without it.
+
+    Args:
+        products_NN: Gram matrix of the N updates.
+        byzantine: Number of malicious contributions to tolerate.
     """
     best = ranking(products_NN, byzantine)[0]
     return [float(index == best) for index in range(len(products_NN))]
 
 
 def multi_krum(products_NN: Float64Array, weights_N: Sequence[int], byzantine: int, keep: int) -> list[float]:
-    """The weights of the ``keep`` contributions with the least Krum scores, and 0 for the others.
+    """Return the weights of the contributions with the lowest Krum scores, and 0 for the others.
 
-    Blanchard et al. 2017, section 4; scored once, as they do. With too few contributions it keeps
-    N − byzantine of them, at least one, so that a round that lost honest proposals does not average in what
-    a full round would have left out. If those that are kept weigh nothing, they weigh the same.
+    Blanchard et al. 2017, section 4; scores are computed once, as in the paper. It keeps at most N −
+    byzantine contributions (but at least one), so that a round that lost honest proposals does not include
+    what a full round would have excluded.
+
+    Args:
+        products_NN: Gram matrix of the N updates.
+        weights_N: Weight of each contribution. If all selected weights are 0, they count as equal.
+        byzantine: Number of malicious contributions to tolerate.
+        keep: Number of contributions to select.
     """
     kept = set(ranking(products_NN, byzantine)[: max(1, min(keep, len(weights_N) - byzantine))])
     equal = not any(weights_N[index] for index in kept)
@@ -29,11 +39,10 @@ def multi_krum(products_NN: Float64Array, weights_N: Sequence[int], byzantine: i
 
 
 def ranking(products_NN: Float64Array, byzantine: int) -> list[int]:
-    """Places of the N contributions from the best Krum score to the worst, ties by place.
+    """Return the contributions' indices from best to worst Krum score, with ties broken by index.
 
-    A score is the sum of the squared distances to the N − byzantine − 2 nearest others, at least one of
-    them (0 where there is no other), added from the nearest on in float64. So two contributions tie, and the
-    first of them by node wins.
+    A score is the sum of the squared distances to the max(1, N − byzantine − 2) nearest other contributions,
+    added in ascending order in float64. With N = 2 the scores tie, so the lower node address wins.
     """
     distances_NN = squared_distances(products_NN)
     count = len(distances_NN)

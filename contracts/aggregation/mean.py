@@ -1,4 +1,4 @@
-"""The mean: summed one after the other in float64, divided once, cast once."""
+"""The unweighted mean: summed in order in float64, divided once, cast once."""
 
 from collections.abc import Sequence
 
@@ -9,14 +9,14 @@ from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 
 
 def mean(adapters_N: Sequence[Tensors]) -> dict[str, FloatArray]:
-    """Elementwise mean of N adapters with the same names, shapes and dtypes, in the order given.
+    """Return the elementwise mean of N adapters with identical names, shapes and dtypes.
 
-    This is the server step of FedAvg (McMahan et al. 2017, arXiv:1602.05629) with equal weights. The sum
-    starts at +0, so that a mean of zeros is +0 whatever their signs; every step is an IEEE 754 operation
-    on single elements, so no machine, thread count or SIMD width can change a bit.
+    This is FedAvg's server step (McMahan et al. 2017, arXiv:1602.05629) with equal weights. The sum runs in
+    the given order and starts at +0, so a mean of zeros is +0. Every step is an elementwise IEEE 754
+    operation, so the result does not depend on the machine, thread count or SIMD width.
 
     Raises:
-        NonFiniteError: the result holds NaN or an infinity.
+        NonFiniteError: The result contains NaN or infinity.
     """
     scratch = Scratch()
     divisor = np.float64(len(adapters_N))

@@ -1,4 +1,4 @@
-"""The mean of updates whose L2 norm is bounded."""
+"""The mean of updates clipped to a maximum L2 norm."""
 
 import math
 from collections.abc import Sequence
@@ -10,10 +10,15 @@ from contracts.aggregation.spec import MILLION
 def norm_clipped_mean(
     products_NN: Float64Array, weights_N: Sequence[int], max_norm_millionths: int
 ) -> list[float]:
-    """weight · min(1, max_norm / ‖update‖₂) of each contribution; the parent gets the rest of the weights.
+    """Return the coefficient weight · min(1, max_norm / ‖update‖₂) of each contribution.
 
-    Sun et al. 2019, "Can You Really Backdoor Federated Learning?" (arXiv:1911.07963). The norm is over all
-    tensors of an adapter together.
+    The caller gives the remaining weight to the parent. Sun et al. 2019, "Can You Really Backdoor Federated
+    Learning?" (arXiv:1911.07963).
+
+    Args:
+        products_NN: Gram matrix of the N updates, over all tensors of an adapter.
+        weights_N: Weight of each contribution.
+        max_norm_millionths: The clipping norm, times 10⁶.
     """
     max_norm = max_norm_millionths / MILLION
     norms_N = [math.sqrt(products_NN[index, index]) for index in range(len(weights_N))]

@@ -1,4 +1,4 @@
-"""The outer optimiser: a step over rounds, from the parent towards the aggregate."""
+"""The outer optimiser: one SGD step with momentum per round, from the parent towards the aggregate."""
 
 from collections.abc import Sequence
 
@@ -12,13 +12,19 @@ from contracts.aggregation.spec import MILLION, Momentum, Nesterov
 def new_momentum(
     optimiser: Momentum | Nesterov, parent: Tensors, aggregate: Tensors, momentum: Tensors
 ) -> dict[str, FloatArray]:
-    """β · momentum + (parent − aggregate), in float64, cast once to float32 whatever the adapter's dtype.
+    """Return β · momentum + (parent − aggregate), computed in float64 and cast once to float32.
 
-    The difference stands for a gradient, as in FedAvgM (Hsu et al. 2019, arXiv:1909.06335) and in DiLoCo
+    The difference acts as a pseudo-gradient, as in FedAvgM (Hsu et al. 2019, arXiv:1909.06335) and DiLoCo
     (Douillard et al. 2023, arXiv:2311.08105).
 
+    Args:
+        optimiser: Provides β.
+        parent: The adapter that the round started from.
+        aggregate: The round's aggregate.
+        momentum: The previous momentum, in float32.
+
     Raises:
-        NonFiniteError: the momentum does not fit float32.
+        NonFiniteError: The result overflows float32.
     """
     beta = optimiser.momentum_millionths / MILLION
     scratch = Scratch()
@@ -36,14 +42,19 @@ def new_momentum(
 def step(
     optimiser: Momentum | Nesterov, parent: Tensors, aggregate: Tensors, momentum: Tensors
 ) -> dict[str, FloatArray]:
-    """The next parent: parent − η · momentum, or with Nesterov parent − η · (gradient + β · momentum).
+    """Return the next adapter: parent − η · momentum, or parent − η · (gradient + β · momentum) (Nesterov).
 
-    ``momentum`` is the new one, as it is stored: whoever holds the parent's file and the aggregate computes
-    the same step. Nesterov's form is the one of Sutskever et al. 2013 ("On the importance of initialization
-    and momentum in deep learning") that DiLoCo uses. In float64, cast once to the adapter's dtype.
+    Computed in float64 and cast once to the adapter's dtype. The Nesterov form is that of Sutskever et al.
+    2013, "On the importance of initialization and momentum in deep learning", as used by DiLoCo.
+
+    Args:
+        optimiser: Provides η and β.
+        parent: The adapter that the round started from.
+        aggregate: The round's aggregate.
+        momentum: The result of ``new_momentum`` as stored, so that anyone can repeat the step from the files.
 
     Raises:
-        NonFiniteError: the step leaves the adapter's dtype.
+        NonFiniteError: The result overflows the adapter's dtype.
     """
     beta = optimiser.momentum_millionths / MILLION
     learning_rate = optimiser.learning_rate_millionths / MILLION

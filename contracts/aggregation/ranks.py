@@ -1,7 +1,7 @@
-"""LoRA adapters of another rank than the task's, brought to it.
+"""Conversion of LoRA adapters to the task's rank.
 
-Where updates are folded, and not factors, a network whose machine is small may train fewer rows, and one that
-trains new rows beside those of the parent may have more.
+When aggregating in the ``updates`` space, a network with little memory may train a lower rank, and one that
+adds rows to the parent's may train a higher rank.
 """
 
 from collections.abc import Mapping
@@ -14,11 +14,11 @@ from contracts.aggregation.refit import refit
 
 
 def match_parent_rank(parent: Tensors, tensors: Tensors) -> Tensors:
-    """The same updates in the shapes of ``parent``.
+    """Convert the LoRA factors in ``tensors`` to the shapes of ``parent``.
 
-    Rows and columns that are missing become zeros, which changes no update; of more rows than the parent's
-    the best factors of its rank are taken (``refit``). What does not fit the parent's modules comes back as
-    it is, for the manifest to refuse.
+    A lower rank is padded with zeros, which leaves the updates unchanged. A higher rank is approximated with
+    ``refit``. Tensors that do not match the parent's modules are returned unchanged, for the manifest check
+    to reject.
     """
     names = factor_names(parent.keys())
     if tensors.keys() != parent.keys() or not all(_shapes_match(parent, tensors, *pair) for pair in names):
@@ -39,7 +39,7 @@ def _shapes_match(parent: Tensors, tensors: Tensors, a: str, b: str) -> bool:
 def _rank_slice(
     parent: Tensors, tensors: Tensors, names: list[tuple[str, str]], start: int
 ) -> Mapping[str, FloatArray]:
-    """As many rows of each A and columns of each B as the parent has, from ``start`` on."""
+    """Return a parent-sized slice of the rank dimension from ``start``, padded with zeros."""
     result = {name: np.zeros_like(tensor) for name, tensor in parent.items()}
     for a, b in names:
         rows = tensors[a][start : start + len(parent[a])]

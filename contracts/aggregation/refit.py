@@ -1,11 +1,11 @@
-"""A sum of LoRA updates as one update of the same rank.
+"""Approximation of a weighted sum of LoRA updates by one update of the same rank.
 
-The mean of factors is not the mean of updates: B₁A₁ + B₂A₂ is not (B₁ + B₂)(A₁ + A₂) / 2. The sum of N
-updates has a rank of up to N · R; its best factors of rank R are looked for by alternating least squares,
-one step for B and one for A, from the parent's A on. So a contribution counts by its update alone: its
-factors may have any scale, and rows that it does not use.
+Averaging factors does not average updates: B₁A₁ + B₂A₂ ≠ (B₁ + B₂)(A₁ + A₂) / 2. The sum of N updates has
+rank up to N · R, and this module fits rank-R factors to it by alternating least squares: one step for B and
+one for A, starting from the parent's A. A contribution therefore counts only through its product B · A,
+regardless of how its factors are scaled or whether it has unused rows.
 
-Legend: N contributions, R rank, I inputs and O outputs of a module, S some other length.
+Shape suffixes: N contributions, R rank, I inputs and O outputs of a module, S any other length.
 """
 
 from collections import deque
@@ -22,9 +22,11 @@ from contracts.aggregation.exact_products import product, round_to, rounding_uni
 from contracts.aggregation.factors import Stack, allocate_stack_buffers, factor_names
 
 DAMPING = 2.0**-24
-"""Of a row's square. What a row has outside the span of the others counts from 2^-12 of its length on."""
+"""Ridge term, relative to a row's squared norm. A row's component outside the span of the other rows has an
+effect once it exceeds 2^-12 of the row's length.
+"""
 MAX_PARALLEL_MODULES = 2
-"""A thread for each, with one module's factors of all contributions in float64."""
+"""Worker threads. Each holds one module's factors of all contributions in float64."""
 
 FloatDtype = np.dtype[np.float32] | np.dtype[np.float16]
 
@@ -32,15 +34,20 @@ FloatDtype = np.dtype[np.float32] | np.dtype[np.float16]
 def refit(
     adapters_N: Sequence[Tensors], coefficients_N: Sequence[float], parent: Tensors
 ) -> Iterator[NamedTensor]:
-    """The tensors of Σ coefficient · update by name, in the order of names, one module after the other.
+    """Yield rank-R LoRA factors that approximate Σ coefficient · B · A, sorted by tensor name.
 
-    A sum whose rank is no higher than one update's is met but for 1e-5 of its norm, that of one contribution
-    too. What the updates do not settle stays as it is in the parent. Each tensor is read once. Numbers that
-    the dtype has no room for become its greatest: else one huge proposal could keep a round from its end.
+    A sum of rank at most R, such as a single contribution, is reproduced to 1e-5 of its norm. Each input
+    tensor is read once. Values that overflow the dtype are clipped, so that one huge proposal cannot keep a
+    round from finishing.
+
+    Args:
+        adapters_N: LoRA adapters with the parent's names and shapes.
+        coefficients_N: Coefficient of each adapter's update.
+        parent: The starting point. Rows that the updates do not determine keep its values.
 
     Raises:
-        NonFiniteError: a contribution holds NaN or an infinity.
-        ValueError: the tensors are not the factors of updates.
+        NonFiniteError: A contribution contains NaN or infinity.
+        ValueError: The tensors are not LoRA factors.
     """
     coefficients_N1 = np.array(coefficients_N)[:, None]
     buffers: SimpleQueue[tuple[Float64Array, Float64Array]] = SimpleQueue()
@@ -71,23 +78,23 @@ def refit(
 def _best_factors(
     inputs: Stack, outputs: Stack, coefficients_N1: Float64Array, dtype_b: FloatDtype
 ) -> tuple[Float64Array, Float64Array]:
-    """A and Bᵀ of a module; the first of ``inputs`` is the A to start from."""
+    """Return a module's fitted A and Bᵀ. The first matrix of ``inputs`` is the starting A."""
     a_RI = inputs.values_SD[inputs.rows(0)]
     products_RNR = inputs.times(a_RI)
     gram_RR, of_inputs_RNR = products_RNR[:, 0], products_RNR[:, 1:]
     b_RO = outputs.combined(_solve(gram_RR + _damping(gram_RR), coefficients_N1 * of_inputs_RNR))
-    # A is fitted to B as it is stored.
+    # Fit A to B after rounding B to its stored dtype.
     b_RO = _cast(b_RO, dtype_b).astype(np.float64)
     round_to(rounding_unit(b_RO, axis=1), b_RO)
     gram_RR = product(b_RO, b_RO.T)
     damping_RR = _damping(gram_RR)
-    # Damped towards the A that is there, not towards 0: rows that nothing depends on stay and can learn.
+    # Damp towards the current A rather than 0, so that unused rows keep their values and stay trainable.
     right_RNR = np.concatenate([damping_RR[:, None], coefficients_N1 * outputs.times(b_RO)], axis=1)
     return inputs.combined(_solve(gram_RR + damping_RR, right_RNR)), b_RO
 
 
 def _initial_a(a_RI: FloatArray) -> FloatArray:
-    """The parent's A, with ±1/√I as in a Hadamard matrix in its rows of zeros, which lead nowhere."""
+    """Return the parent's A, with zero rows (which could never change) set to ±1/√I Hadamard rows."""
     unused_R = np.logical_not(a_RI.any(axis=1, keepdims=True))
     if not unused_R.any():
         return a_RI
@@ -101,7 +108,7 @@ def _damping(gram_RR: Float64Array) -> Float64Array:
 
 
 def _solve(matrix_RR: Float64Array, right_RNR: Float64Array) -> Float64Array:
-    """matrix⁻¹ · right by Gauss-Jordan, on single elements; the matrix is symmetric and positive definite."""
+    """Solve a symmetric positive definite system by elementwise, reproducible Gauss-Jordan."""
     rank = len(matrix_RR)
     both_RS = np.concatenate([matrix_RR, right_RNR.reshape(rank, -1)], axis=1)
     for row in range(rank):
@@ -114,6 +121,6 @@ def _solve(matrix_RR: Float64Array, right_RNR: Float64Array) -> Float64Array:
 def _cast(values: Float64Array, dtype: FloatDtype) -> FloatArray:
     greatest = np.finfo(dtype).max
     tensor = cast(FloatArray, np.clip(values, -greatest, greatest).astype(dtype, order="C"))
-    # No zero has a sign.
+    # Turn −0 into +0.
     tensor += 0.0
     return tensor

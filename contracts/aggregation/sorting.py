@@ -1,8 +1,8 @@
-"""Sorts N rows against one another, element by element, with a network of minima and maxima.
+"""Elementwise sorting of N rows with a sorting network.
 
-A network compares the same pairs whatever the numbers, so it is a short list of whole-row operations:
-Batcher's odd-even merge sort (Batcher 1968, "Sorting networks and their applications"), in the variant for
-any N that is Knuth's Algorithm M (The Art of Computer Programming, volume 3, 5.2.2).
+A network compares the same pairs for any input, so it reduces to a few whole-row minimum and maximum
+operations. This is Batcher's odd-even merge sort (Batcher 1968, "Sorting networks and their applications")
+for arbitrary N: Algorithm M in Knuth, The Art of Computer Programming, volume 3, 5.2.2.
 """
 
 from collections.abc import Sequence
@@ -22,7 +22,7 @@ Row = NDArray[np.float32]
 
 @cache
 def comparators(count: int) -> tuple[tuple[int, int], ...]:
-    """The pairs (i, j), i < j, after which ``count`` values are in order; in the order to compare."""
+    """Return the sequence of compare-and-swap pairs (i, j), i < j, that sorts ``count`` values."""
     pairs: list[tuple[int, int]] = []
     top = 1 << max(0, (count - 1).bit_length() - 1)
     p = top
@@ -38,7 +38,7 @@ def comparators(count: int) -> tuple[tuple[int, int], ...]:
 
 
 class Sorter:
-    """Sorts blocks of N rows; holds N + 1 rows of float32, which float16 fits into exactly."""
+    """Sorts blocks of ``count`` rows, in ``count + 1`` reusable float32 buffers (exact for float16)."""
 
     def __init__(self, count: int) -> None:
         self._pairs = comparators(count)
@@ -46,12 +46,12 @@ class Sorter:
         self._rows_NB = [np.empty(SORTING_BLOCK, dtype=np.float32) for _ in range(count + 1)]
 
     def sort(self, rows_N: Sequence[FloatArray]) -> list[Row]:
-        """The rows of one block so that each element ascends from row to row.
+        """Return N rows in which each coordinate is sorted in ascending order across the rows.
 
-        Where −0 and +0 meet, either may come first: what is made of the rows must not tell them apart.
+        The order of −0 and +0 is unspecified, so callers must not distinguish them.
 
         Raises:
-            NonFiniteError: a row holds NaN or an infinity.
+            NonFiniteError: A row contains NaN or infinity.
         """
         length = rows_N[0].size
         *sorted_N, spare = [row[:length] for row in self._rows_NB]
@@ -61,7 +61,8 @@ class Sorter:
             np.minimum(sorted_N[i], sorted_N[j], out=spare)
             np.maximum(sorted_N[i], sorted_N[j], out=sorted_N[j])
             sorted_N[i], spare = spare, sorted_N[i]
-        # A NaN wins every comparison, and every input meets the first row somewhere: it ends up there.
+        # NaN propagates through every comparison and every input reaches the first row, so any NaN shows up
+        # there.
         if not (np.isfinite(sorted_N[0]).all() and np.isfinite(sorted_N[-1]).all()):
             raise NonFiniteError("a contribution holds NaN or an infinity")
         return sorted_N

@@ -1,9 +1,9 @@
-"""Names and parameters of the rules and outer optimisers, as a task spec carries them.
+"""Task spec models for the aggregation rules and outer optimisers.
 
-Every parameter is an integer, in a unit that its name gives, so that a spec has one canonical form and the
-arithmetic starts from one number on every machine. What a rule does is in the file of its name; what it does
-when a round has fewer contributions than ``min_contributions`` is said there too, because leave-one-out
-scores and refused proposals make that an everyday case.
+Every numeric parameter is an integer with its unit in its name, so that a spec has one canonical form and
+every machine starts from the same number. Each rule is implemented in the module of the same name, which also
+documents its behaviour below ``min_contributions``. That case is common, because of leave-one-out scoring and
+refused proposals.
 """
 
 from typing import Annotated, Literal, Self
@@ -13,14 +13,14 @@ from pydantic import Field, model_validator
 from contracts.part import SpecModel
 
 MAX_CONTRIBUTIONS = 16
-"""The protocol's bound on the proposers of a round (``contracts.protocol.messages.MAX_PROPOSERS``)."""
+"""Maximum number of proposers in a round; equals ``contracts.protocol.messages.MAX_PROPOSERS``."""
 MILLION = 1_000_000
 
 Weights = Literal["equal", "improvement"]
-"""How much each contribution counts: all the same, or in proportion to its positive effect."""
+"""How contributions are weighted: equally, or in proportion to their positive effect."""
 
 Space = Literal["factors", "updates"]
-"""What a mean is of and a distance is between: the tensors as they are, or LoRA's updates B · A."""
+"""What is averaged and compared: the stored tensors, or the LoRA updates B · A."""
 
 Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
@@ -28,7 +28,7 @@ Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 class _Rule(SpecModel):
     @property
     def min_contributions(self) -> int:
-        """With fewer contributions than this, the rule does not do what its parameters promise."""
+        """The number of contributions needed for the rule's robustness guarantee."""
         return 1
 
 
@@ -37,19 +37,19 @@ class _AnySpaceRule(_Rule):
 
 
 class _CoordinateWiseRule(_Rule):
-    """An update's coordinates are not there to be sorted: only its factors are."""
+    """A rule that sorts coordinates. It needs ``factors``, because updates are never materialized."""
 
     space: Literal["factors"] = "factors"
 
 
 class Mean(_AnySpaceRule):
-    """The plain mean."""
+    """The unweighted mean."""
 
     rule: Literal["mean"]
 
 
 class WeightedMean(_AnySpaceRule):
-    """The mean by weights; with ``equal`` it is the plain mean."""
+    """The weighted mean. With ``weights="equal"`` it is the same as ``mean``."""
 
     rule: Literal["weighted_mean"]
     weights: Weights = "improvement"
@@ -62,19 +62,19 @@ class CoordinateMedian(_CoordinateWiseRule):
 
 
 class TrimmedMean(_CoordinateWiseRule):
-    """The mean of each coordinate without its ``trim`` least and ``trim`` greatest values."""
+    """The mean of each coordinate without its ``trim`` smallest and ``trim`` largest values."""
 
     rule: Literal["trimmed_mean"]
     trim: Annotated[int, Field(ge=1, le=(MAX_CONTRIBUTIONS - 1) // 2)]
 
     @property
     def min_contributions(self) -> int:
-        """One value has to be left."""
+        """The count at which one value remains after trimming."""
         return 2 * self.trim + 1
 
 
 class NormClippedMean(_AnySpaceRule):
-    """The mean of updates from the parent, each scaled down to an L2 norm of at most ``max_norm``."""
+    """The mean of the changes from the parent, each clipped to a maximum L2 norm."""
 
     rule: Literal["norm_clipped_mean"]
     max_norm_millionths: Annotated[int, Field(ge=1, le=1_000_000 * MILLION)]
@@ -82,15 +82,15 @@ class NormClippedMean(_AnySpaceRule):
 
 
 class Krum(_AnySpaceRule):
-    """The one contribution that is nearest to its neighbours."""
+    """Selects the one contribution that is closest to its neighbours."""
 
     rule: Literal["krum"]
     byzantine: Annotated[int, Field(ge=0, le=(MAX_CONTRIBUTIONS - 3) // 2)]
-    """How many contributions may be arbitrary."""
+    """Number of malicious contributions to tolerate."""
 
     @property
     def min_contributions(self) -> int:
-        """Krum's proof needs 2 · byzantine + 2 < n."""
+        """The count that Krum's guarantee needs: n > 2 · byzantine + 2."""
         return 2 * self.byzantine + 3
 
 
@@ -106,23 +106,23 @@ class MultiKrum(_AnySpaceRule):
     def _check_keep(self) -> Self:
         if self.keep + self.byzantine > MAX_CONTRIBUTIONS:
             raise ValueError(
-                f"keep and byzantine are together at most {MAX_CONTRIBUTIONS}, a round's most proposals"
+                f"keep + byzantine must be at most {MAX_CONTRIBUTIONS}, the limit on proposals per round"
             )
         return self
 
     @property
     def min_contributions(self) -> int:
-        """As for Krum, and of those who are kept none has to be arbitrary."""
+        """Krum's minimum, and enough to select ``keep`` honest contributions."""
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 
 
 class GeometricMedian(_AnySpaceRule):
-    """The point with the least weighted sum of L2 distances, by a fixed number of Weiszfeld steps."""
+    """The point that minimizes the weighted sum of L2 distances, by a fixed number of Weiszfeld steps."""
 
     rule: Literal["geometric_median"]
     iterations: Annotated[int, Field(ge=1, le=64)]
     smoothing_millionths: Millionths
-    """Distances below this (in parameter units) count as this."""
+    """Lower limit on distances, in millionths of a parameter unit."""
     weights: Weights = "equal"
 
 
@@ -140,13 +140,13 @@ AggregationRule = Annotated[
 
 
 class NoOuterOptimiser(SpecModel):
-    """The aggregate is the next parent."""
+    """No outer optimiser: the aggregate becomes the next parent."""
 
     name: Literal["none"] = "none"
 
 
 class Momentum(SpecModel):
-    """Stochastic gradient descent with momentum over rounds."""
+    """SGD with momentum, one step per round."""
 
     name: Literal["momentum"]
     momentum_millionths: Annotated[int, Field(ge=0, lt=MILLION)]
@@ -154,7 +154,7 @@ class Momentum(SpecModel):
 
 
 class Nesterov(SpecModel):
-    """As ``Momentum``, with Nesterov's look-ahead."""
+    """SGD with Nesterov momentum, one step per round."""
 
     name: Literal["nesterov"]
     momentum_millionths: Annotated[int, Field(ge=0, lt=MILLION)]
@@ -165,7 +165,7 @@ OuterOptimiser = Annotated[NoOuterOptimiser | Momentum | Nesterov, Field(discrim
 
 
 def get_weighting(rule: AggregationRule) -> Weights:
-    """How ``rule`` weighs contributions; rules that know no weights count all the same."""
+    """Return how ``rule`` weights contributions; ``equal`` for rules without weights."""
     match rule:
         case WeightedMean() | NormClippedMean() | MultiKrum() | GeometricMedian():
             return rule.weights

@@ -10,15 +10,14 @@ from contracts.aggregation.sorting import SORTING_BLOCK, Sorter
 
 
 def trimmed_mean(adapters_N: Sequence[Tensors], trim: int) -> dict[str, FloatArray]:
-    """The mean of each coordinate without its ``trim`` least and ``trim`` greatest values.
+    """Return the mean of each coordinate without its ``trim`` smallest and ``trim`` largest values.
 
-    Yin et al. 2018, "Byzantine-Robust Distributed Learning" (arXiv:1803.01498), with a count in the place
-    of a share. With too few contributions it trims as many as leave at least one: (N − 1) // 2 on each side,
-    which is then the median for odd N and the mean of the middle two for even N. What is left is summed in
-    ascending order in float64, divided once and cast once.
+    Yin et al. 2018, "Byzantine-Robust Distributed Learning" (arXiv:1803.01498), with a count instead of a
+    fraction. At most (N − 1) // 2 values are trimmed on each side, so with too few contributions the result
+    is the median. The remaining values are summed in ascending order in float64, divided once and cast once.
 
     Raises:
-        NonFiniteError: a contribution or the result holds NaN or an infinity.
+        NonFiniteError: A contribution or the result is not finite.
     """
     count = len(adapters_N)
     trimmed = min(trim, (count - 1) // 2)

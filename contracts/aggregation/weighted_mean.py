@@ -11,14 +11,18 @@ from contracts.aggregation.blocks import Float64Array, Scratch, map_blocks
 def weighted_mean(
     adapters_N: Sequence[Tensors], weights_N: Sequence[float], total: float
 ) -> dict[str, FloatArray]:
-    """Elementwise Σ weight · x / total of N adapters, in the order given, from +0.
+    """Return Σ weight · adapter / total, elementwise, summed in the given order from +0.
 
-    This is the server step of FedAvg (McMahan et al. 2017, arXiv:1602.05629). Where weights are whole
-    numbers below 2²⁹, with a float32's 24 bits a product fits the 53 bits of a float64 exactly, so that only
-    the additions, the division and the cast round.
+    This is FedAvg's server step (McMahan et al. 2017, arXiv:1602.05629). Integer weights below 2²⁹ multiply a
+    float32 exactly in float64, so only the additions, the division and the final cast round.
+
+    Args:
+        adapters_N: Adapters with identical names, shapes and dtypes.
+        weights_N: Weight of each adapter.
+        total: The divisor, normally the sum of the weights.
 
     Raises:
-        NonFiniteError: the result holds NaN or an infinity.
+        NonFiniteError: The result contains NaN or infinity.
     """
     scratch = Scratch()
 

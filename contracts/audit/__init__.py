@@ -1,0 +1,1 @@
+"""Tamper-evident logs: hash chains, Merkle roots, integrity checks and evidence bundles."""

@@ -1,7 +1,7 @@
-"""A task's evidence bundle: a zip of its artifacts and the hub's audit log. This writes it.
+"""Writer for evidence bundles: a zip file with a task's artifacts and the hub's audit log.
 
-Nothing in it is compressed, so that a reader never gets more bytes than the file has. It holds no answers of
-the chain: whoever checks it asks an endpoint of their own (ADR 0066).
+Entries are not compressed, so a reader never has to unpack more bytes than the file has. The bundle contains
+no chain data: verifiers query an RPC endpoint of their own (ADR 0066).
 """
 
 import io
@@ -29,15 +29,15 @@ Check it without the hub:
     collegium verify --bundle THIS-FILE.zip --task {task} --rpc-url https://YOUR-ENDPOINT \\
       --deployment deployment.json --signers signers.txt
 
-The hub made this file, so it proves nothing alone. The command checks it against the chain.
-Choose the endpoint yourself. Ask the council, not the hub, for deployment.json and for the
-accounts in signers.txt. Collegium's docs/validators.md says what the result means.
+The hub created this file, so it proves nothing by itself. The command checks it against the
+chain. Choose the endpoint yourself. Get deployment.json and the accounts in signers.txt from
+the council, not from the hub. Collegium's docs/validators.md explains the result.
 
 artifacts/       the task's spec, adapters, reports and models, each named by its SHA-256
                  (the spec is {spec})
-audit.jsonl      the hub's whole audit log, of all tasks. It names people: hand it on with care
-deployment.json  the chain and the contracts, as the hub says. It must equal your own file
-index.json       how far task and log were, and the log's anchors as the hub lists them.
+audit.jsonl      the hub's complete audit log, for all tasks. It names users: share it with care
+deployment.json  the chain and contracts according to the hub. It must equal your own copy
+index.json       the progress of the task and the log, and the anchors according to the hub.
                  The command reads the anchors from the chain, not from here
 """
 
@@ -49,7 +49,7 @@ class _BundleModel(BaseModel):
 
 
 class ListedAnchor(_BundleModel):
-    """An epoch of the audit log that the hub has closed; it may not be on chain yet."""
+    """An audit log epoch that the hub has closed. It may not be anchored on chain yet."""
 
     first: _Count
     last: _Count
@@ -57,7 +57,7 @@ class ListedAnchor(_BundleModel):
 
 
 class Index(_BundleModel):
-    """What the hub says of a bundle."""
+    """The hub's unverified summary of a bundle (``index.json``)."""
 
     format: Literal["collegium.evidence/1"] = "collegium.evidence/1"
     task: _Count
@@ -68,7 +68,7 @@ class Index(_BundleModel):
 
 
 def artifact_name(digest: str) -> str:
-    """Where an artifact lies in a bundle; unpacked, ``artifacts`` is a folder as the verifier reads it."""
+    """Return an artifact's path in the bundle, in the folder layout that the verifier reads."""
     return f"artifacts/{digest[2:4]}/{digest[2:]}"
 
 
@@ -78,7 +78,14 @@ def stream_bundle(
     audit_log: Generator[bytes],
     artifacts: Iterable[tuple[str, Generator[bytes]]],
 ) -> Generator[bytes]:
-    """The bundle's bytes, with one piece of one file in memory at a time; ``artifacts`` are by digest."""
+    """Yield the bytes of an evidence bundle, holding one chunk in memory at a time.
+
+    Args:
+        index: Written to ``index.json``.
+        deployment: Written to ``deployment.json``.
+        audit_log: Chunks of the audit log in JSON Lines format. Closed after use.
+        artifacts: ``(digest, chunks)`` pairs. Each generator is closed after use.
+    """
     small = {
         README: _README.format(task=index.task, spec=index.spec_digest[2:]).encode(),
         INDEX: index.model_dump_json(indent=2).encode(),
@@ -104,7 +111,7 @@ def _entry(name: str) -> zipfile.ZipInfo:
 
 
 class _WriteBuffer(io.RawIOBase):
-    """A file that cannot seek, and keeps what was written until it is taken."""
+    """Non-seekable file that buffers writes until ``take`` drains them."""
 
     def __init__(self) -> None:
         self._chunks: list[bytes] = []

@@ -1,7 +1,7 @@
-"""Finds what was done to an audit log: rows that were edited, dropped, inserted or reordered, and names them.
+"""Integrity check of the hub's audit log against its hash chain and its on-chain anchors.
 
-The rows alone show whatever was not done to all rows behind it too. Who rewrites a whole log can make its
-hashes fit again; the roots that were anchored on chain meanwhile, nobody can.
+The hash chain exposes any change unless all later rows are rewritten too. The anchored Merkle roots expose
+that case, because nobody can change them.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,12 +12,12 @@ from contracts.audit.hash_chain import Tampering, check_chain, describe_rows
 from contracts.audit.log import AuditRow, epoch_root
 
 RESTORE = "restore"
-"""The operation of the row that a restored hub writes first."""
+"""The ``operation`` of the first row that a hub writes after being restored from a backup."""
 
 
 @dataclass(frozen=True)
 class AnchoredEpoch:
-    """What the chain says of an epoch of a log."""
+    """The Merkle root of rows ``first`` to ``last``, as anchored on chain by ``sender``."""
 
     sender: str
     epoch: int
@@ -29,27 +29,28 @@ class AnchoredEpoch:
 
 @dataclass(frozen=True)
 class Gap:
-    """Rows that were lost when the hub went on from a backup, as the row behind them says."""
+    """Rows lost by restoring a backup, as recorded in the row that follows them."""
 
     first: int
     last: int
 
     @property
     def reason(self) -> str:
-        """The ``reason`` of that row."""
+        """The exact ``reason`` text that the restore row must contain."""
         return f"{describe_rows(self.first, self.last)} lost"
 
     @property
     def sentence(self) -> str:
-        """What an auditor is told."""
+        """A description of the gap for auditors."""
         return f"gap: {self.reason}; row {self.last + 1} says that a backup was restored. Ask the admin why"
 
 
 def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Gap, ...]:
-    """The gaps that the log owns up to.
+    """Return the gaps that a restore row accounts for.
 
-    A restore goes on behind the last anchored row, so a gap ends where an epoch does: within an epoch it
-    would let somebody rewrite the rows behind it, whose root cannot be computed any more.
+    A restored hub continues after the last anchored row, so a valid gap ends where an epoch ends. A gap
+    inside an epoch is not accepted: that epoch's root could no longer be computed, which would let someone
+    rewrite its remaining rows.
     """
     ends = {epoch.last for epoch in epochs}
     return tuple(
@@ -63,7 +64,15 @@ def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> 
 
 
 def check_log(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Tampering, ...]:
-    """What is wrong with a log, which has to be whole but for recorded gaps, in the order it was found."""
+    """Check an audit log against its hash chain and its anchors.
+
+    Args:
+        rows: The entire log, in stored order. Gaps from ``recorded_gaps`` are not reported.
+        epochs: The anchors read from the chain.
+
+    Returns:
+        The findings, sorted by row; empty if the log is intact.
+    """
     anchored = max((epoch.last for epoch in epochs), default=0)
     found = [*check_chain(rows, anchored), *_check_anchors({row.number: row for row in rows}, epochs)]
     recorded = {("dropped", gap.first, gap.last) for gap in recorded_gaps(rows, epochs)}
@@ -79,7 +88,7 @@ def _check_anchors(rows: Mapping[int, AuditRow], epochs: Sequence[AnchoredEpoch]
             yield Tampering("unanchored", first, last, f"{describe_rows(first, last)} in no anchored epoch")
         covered = max(covered, epoch.last)
         if any(number not in rows for number in range(epoch.first, epoch.last + 1)):
-            continue  # said to be missing
+            continue  # already reported as missing
         root = epoch_root([rows[number] for number in range(epoch.first, epoch.last + 1)])
         if root != epoch.root:
             sentence = (

@@ -1,7 +1,7 @@
-"""The hub's audit log as its auditors read it: rows that each hold the hash of the row before.
+"""Row format of the hub's hash-chained audit log.
 
-A row's hash is the SHA-256 of its canonical JSON (RFC 8785), with the hash of the row before it and without
-its own. A row's leaf in a Merkle tree hashes twice, so that no inner node of the tree can pass for one.
+See ``hash_chain`` for how rows are linked. Merkle leaves are hashed twice, so that an inner node cannot be
+passed off as a leaf.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,39 +27,39 @@ _MAX_LINE_BYTES = 1 << 16
 
 
 class InvalidAuditRowError(ProtocolError):
-    """A line is not a row of an audit log."""
+    """A line is not a valid audit log row."""
 
     code = "invalid_audit_row"
 
 
 class AuditEntry(BaseModel):
-    """Something that was done, or refused, through the hub; it never holds a secret, nor what was sent."""
+    """An operation that the hub performed or refused. Never contains secrets or request bodies."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
     time_unix_s: SafeInteger
     principal: ShortText
-    """Who it was: the name that the hub knows, or ``anonymous``."""
+    """The caller's name at the hub, or ``anonymous``."""
     role: ShortText
     operation: ShortText
-    """The operation's id in the API's description, or the command's name."""
+    """The OpenAPI operation ID, or the name of the CLI command."""
     task: SafeInteger | None = None
     round: SafeInteger | None = None
     node: Address | None = None
     outcome: AuditOutcome
     reason: ShortText | None = None
-    """Why it was refused: the problem's code. Of a restore: which rows are lost."""
+    """The error code of a refusal, or for a restore, which rows were lost."""
     correlation_id: ShortText
     body_digest: Digest | None = None
-    """SHA-256 of the request's body; none where the body may hold a secret that could be guessed."""
+    """SHA-256 of the request body. None if the body may contain a guessable secret."""
 
 
 class AuditRow(ChainedRow, AuditEntry):
-    """An entry in its place in the log."""
+    """An audit entry with its row number and chain hashes."""
 
     @classmethod
     def after(cls, previous: "AuditRow | None", entry: AuditEntry) -> Self:
-        """The row for ``entry`` behind ``previous``; None where the log is empty."""
+        """Build the row that appends ``entry`` after ``previous`` (None for an empty log)."""
         draft = cls(
             **entry.model_dump(),
             number=next_number(previous),
@@ -70,10 +70,10 @@ class AuditRow(ChainedRow, AuditEntry):
 
     @classmethod
     def parse(cls, line: str | bytes) -> Self:
-        """The row in a line of JSON.
+        """Parse a row from one line of JSON.
 
         Raises:
-            InvalidAuditRowError: it is no such row; the message names the field.
+            InvalidAuditRowError: The line is not a valid row. The message names the field.
         """
         try:
             return cls.model_validate_json(line)
@@ -81,22 +81,27 @@ class AuditRow(ChainedRow, AuditEntry):
             raise InvalidAuditRowError(describe_validation_error(error, "the line")) from error
 
     def leaf(self) -> bytes:
-        """keccak256(keccak256(abi.encode(number, hash)))."""
+        """Return the row's Merkle leaf: ``keccak256(keccak256(abi.encode(number, hash)))``."""
         return keccak(keccak(encode(["uint64", "bytes32"], [self.number, bytes.fromhex(self.hash[2:])])))
 
 
 def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditRow]:
-    """The rows of an export. Raises InvalidAuditRowError, which names the line.
+    """Yield the rows of an exported audit log.
 
-    Without ``checks_fields`` rows come as they are, so that one that was edited by hand hides no other.
+    Args:
+        file: The export, in JSON Lines format.
+        checks_fields: If False, skip validation, so that one malformed row does not hide later findings.
+
+    Raises:
+        InvalidAuditRowError: A line cannot be parsed. The message gives its number.
     """
     for number, line in enumerate(iter(lambda: file.readline(_MAX_LINE_BYTES), b""), start=1):
         try:
             yield AuditRow.parse(line) if checks_fields else AuditRow.model_construct(**from_json(line))
         except (ValueError, TypeError) as error:
-            raise InvalidAuditRowError(f"line {number} is no row of an audit log: {error}") from error
+            raise InvalidAuditRowError(f"line {number} is not a valid audit log row: {error}") from error
 
 
 def epoch_root(rows: Iterable[AuditRow]) -> str:
-    """The Merkle root of an epoch's rows, in their order; there must be at least one."""
+    """Return the Merkle root of an epoch's rows, which must be in order and not empty."""
     return "0x" + merkle_root([row.leaf() for row in rows]).hex()

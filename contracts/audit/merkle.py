@@ -1,7 +1,7 @@
-"""Merkle trees whose proofs OpenZeppelin's ``MerkleProof`` takes: keccak256 over pairs in ascending order.
+"""Merkle trees compatible with OpenZeppelin's ``MerkleProof``: keccak256 over sorted pairs.
 
-Leaves stand in the caller's order; a last one without a partner moves up as it is. Leaves must be hashes of
-something that is not 64 bytes long, or hashes of hashes, so that an inner node cannot pass for a leaf.
+Leaves keep the caller's order, and an unpaired last node moves up unchanged. To prevent second-preimage
+attacks, a leaf must be a double hash or the hash of data that is not 64 bytes long.
 """
 
 from collections.abc import Sequence
@@ -10,7 +10,7 @@ from eth_utils.crypto import keccak
 
 
 def merkle_root(leaves: Sequence[bytes]) -> bytes:
-    """The root over at least one leaf."""
+    """Return the root of a tree with at least one leaf."""
     layer = list(leaves)
     while len(layer) > 1:
         layer = _layer_above(layer)
@@ -18,7 +18,7 @@ def merkle_root(leaves: Sequence[bytes]) -> bytes:
 
 
 def merkle_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
-    """The hashes that lead from the leaf at ``index`` to the root, from below."""
+    """Return the sibling hashes on the path from the leaf at ``index`` up to the root."""
     layer, proof = list(leaves), []
     while len(layer) > 1:
         partner = index ^ 1
@@ -29,7 +29,13 @@ def merkle_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
 
 
 def verify_proof(proof: Sequence[bytes], root: bytes, leaf: bytes) -> bool:
-    """Whether ``proof`` leads from ``leaf`` to ``root``, as ``MerkleProof.verify`` says."""
+    """Return whether a leaf belongs to a tree, like ``MerkleProof.verify``.
+
+    Args:
+        proof: Sibling hashes from ``merkle_proof``.
+        root: The tree's root.
+        leaf: The leaf hash.
+    """
     for partner in proof:
         leaf = _pair(leaf, partner)
     return leaf == root

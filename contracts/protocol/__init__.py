@@ -1,0 +1,1 @@
+"""The on-chain protocol in Python: messages, events, views, governance and settlement rules."""

@@ -1,6 +1,6 @@
-"""The compiled contracts: loads ``evm/artifacts/*.json``, which ``npm run artifacts`` writes.
+"""Loading and linking of the compiled contracts in ``evm/artifacts`` (built by ``make artifacts``).
 
-Covers finding, parsing and linking; deploying and calling belong to whoever holds an RPC connection.
+Deploying and calling contracts needs an RPC connection and is done elsewhere.
 """
 
 import json
@@ -31,20 +31,20 @@ _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
 
 class MissingContractArtifactError(ProtocolError):
-    """There is no compiled contract of that name."""
+    """No compiled contract has the given name."""
 
     code = "artifact_missing"
 
 
 class LibraryLinkError(ProtocolError):
-    """Other libraries were given than the contract links to, or no address for one."""
+    """The given libraries are not the ones that a contract needs, or an address is invalid."""
 
     code = "wrong_libraries"
 
 
 @dataclass(frozen=True)
 class LinkReference:
-    """A library that creation code calls, and the byte offsets at which its address goes."""
+    """A library that the bytecode calls, and the byte offsets where its address is inserted."""
 
     library: str
     offsets_bytes: tuple[int, ...]
@@ -52,10 +52,12 @@ class LinkReference:
 
 @dataclass(frozen=True)
 class RuntimeCode:
-    """The code that lies on the chain once a contract is created.
+    """The bytecode of a contract after deployment.
 
-    ``bytecode`` is 0x text with placeholders at ``link_references``. What the constructor fills in is zero
-    here: each entry of ``immutables_bytes`` has the offsets of one value's copies, 32 bytes each.
+    Attributes:
+        bytecode: ``0x`` hex, with placeholders for libraries and zeros for immutables.
+        link_references: The positions of the library placeholders.
+        immutables_bytes: For each immutable variable, the byte offsets of its 32-byte copies.
     """
 
     bytecode: str
@@ -67,9 +69,13 @@ class RuntimeCode:
 class ContractArtifact:
     """A compiled contract.
 
-    ``abi`` is the JSON ABI, custom errors included. ``bytecode`` is creation code as 0x text; while
-    ``link_references`` is not empty it holds placeholders that are no hex digits: ``link`` it first.
-    ``runtime`` is never linked.
+    Attributes:
+        name: The contract's name.
+        abi: The standard JSON ABI, including custom errors, as ``web3.eth.contract(abi=...)`` takes it.
+        bytecode: Creation code as ``0x`` hex. If there are ``link_references``, it contains non-hex
+            placeholders until ``link`` is called.
+        runtime: The deployed code. ``link`` does not change it.
+        link_references: The libraries that still have to be linked.
     """
 
     name: str
@@ -79,17 +85,20 @@ class ContractArtifact:
     link_references: tuple[LinkReference, ...] = ()
 
     def link(self, libraries: Mapping[str, str]) -> Self:
-        """The same contract, calling the libraries at these addresses (0x text).
+        """Return a copy whose creation code calls the given libraries.
+
+        Args:
+            libraries: The address of each library, by name.
 
         Raises:
-            LibraryLinkError: not exactly the libraries that the contract links to, or no address.
+            LibraryLinkError: The names are not exactly the required ones, or an address is invalid.
         """
         needed = {reference.library for reference in self.link_references}
         if needed != libraries.keys():
-            raise LibraryLinkError(f"{self.name} links to {sorted(needed)}, given were {sorted(libraries)}")
+            raise LibraryLinkError(f"{self.name} links to {sorted(needed)}, but got {sorted(libraries)}")
         for library, address in libraries.items():
             if _ADDRESS.fullmatch(address) is None:
-                raise LibraryLinkError(f"{address!r} is no address for {library}")
+                raise LibraryLinkError(f"{address!r} is not a valid address for {library}")
         bytecode = self.bytecode
         for reference in self.link_references:
             digits = libraries[reference.library].removeprefix("0x").lower()
@@ -101,10 +110,10 @@ class ContractArtifact:
 
 @cache
 def load(name: ContractName) -> ContractArtifact:
-    """The compiled contract ``name``.
+    """Load a compiled contract by name. The result is cached.
 
     Raises:
-        MissingContractArtifactError: no such contract.
+        MissingContractArtifactError: There is no such contract.
     """
     file = resources.files("contracts").joinpath("evm", "artifacts", f"{name}.json")
     try:

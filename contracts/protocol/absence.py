@@ -1,14 +1,14 @@
-"""Why a network did not hand in what a phase asked of it: the words that coordinator, node and hub share.
+"""Reasons why a network missed a phase, shared by the coordinator, the node and the hub.
 
-The words are all that leaves a network. What a hospital's policy says, or where a job failed, stays in the
-node's own record and log.
+Only these codes leave a network. Details of a hospital's policy or of a failed job stay in the node's own
+records and log.
 """
 
 from enum import StrEnum
 
 
 class AbsenceReason(StrEnum):
-    """What kept a node; the values are the codes of a node's refusals, where it says so itself."""
+    """Why a node did not submit. Where the node reports the reason, the value is its error code."""
 
     NOT_CONNECTED = "not_connected"
     NO_REPLY = "no_reply"
@@ -26,7 +26,7 @@ class AbsenceReason(StrEnum):
 
     @classmethod
     def from_code(cls, code: str) -> "AbsenceReason":
-        """What a node's own code says to others; REFUSED for one that is not among them."""
+        """Map a node's error code to a public reason. Unknown codes become ``REFUSED``."""
         try:
             return cls(code)
         except ValueError:

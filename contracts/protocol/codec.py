@@ -1,7 +1,7 @@
-"""Between the ABI's bytes and Python's values, for calls, views and events alike.
+"""Conversion between Solidity ABI encoding and Python values, for calls, views and events.
 
-A struct is a dataclass or a model with the same fields in the same order. Addresses are checksummed text,
-bytes are 0x text, arrays are tuples.
+A struct maps to a dataclass or pydantic model with the same fields in the same order. Addresses are
+checksummed strings, bytes are ``0x`` hex strings, and arrays are tuples.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,14 +16,14 @@ from eth_utils.address import to_checksum_address
 from pydantic import BaseModel
 
 DECODING_ERRORS = (DecodingError, OverflowError, ValueError, TypeError)
-"""What decoding and ``from_abi_value`` raise for bytes that are not what they should be."""
+"""The exceptions that eth-abi and ``from_abi_value`` raise for malformed data."""
 
-# A checksum costs a hash, and every round names the same nodes again.
+# Cached: a checksum needs a Keccak hash, and the same addresses recur in every round.
 _checksummed = lru_cache(maxsize=4096)(to_checksum_address)
 
 
 def abi_type(parameter: Mapping[str, Any]) -> str:
-    """A parameter's type as eth-abi and signatures write it: structs as tuples."""
+    """Return the canonical type of a JSON ABI parameter, with structs expanded to tuples."""
     kind: str = parameter["type"]
     if not kind.startswith("tuple"):
         return kind
@@ -31,17 +31,20 @@ def abi_type(parameter: Mapping[str, Any]) -> str:
 
 
 def format_signature(entry: Mapping[str, Any]) -> str:
-    """The text whose hash is the selector or topic of an ABI's function, error or event."""
+    """Return the signature of a JSON ABI function, error or event, such as ``pause(uint64)``."""
     return f"{entry['name']}({','.join(abi_type(each) for each in entry['inputs'])})"
 
 
 def abi_encode(types: Sequence[str], values: Sequence[object]) -> bytes:
-    """Solidity's ``abi.encode``, of anything but text."""
+    """Encode values like Solidity's ``abi.encode``. Strings are read as hex; ``string`` is unsupported."""
     return encode(types, to_abi_value(values))
 
 
 def from_abi_value(kind: Any, value: Any) -> Any:
-    """What eth-abi decoded, as ``kind``; text is taken for an address. Raises one of ``DECODING_ERRORS``."""
+    """Convert a value decoded by eth-abi to the Python type ``kind``.
+
+    Strings are treated as addresses. Raises one of ``DECODING_ERRORS`` if the value does not fit.
+    """
     if isinstance(value, bytes):
         return "0x" + value.hex()
     if isinstance(value, str):
@@ -57,11 +60,11 @@ def from_abi_value(kind: Any, value: Any) -> Any:
 
 @cache
 def field_types(struct: type) -> Mapping[str, Any]:
-    """The fields of a dataclass or a model, in their order."""
+    """Return the field types of a dataclass or pydantic model by name, in declaration order."""
     if issubclass(struct, BaseModel):
         return {name: field.annotation for name, field in struct.model_fields.items()}
     if not is_dataclass(struct):
-        raise TypeError(f"{struct.__name__} is no struct")
+        raise TypeError(f"{struct.__name__} is neither a dataclass nor a pydantic model")
     hints = get_type_hints(struct)
     return {field.name: hints[field.name] for field in fields(struct)}
 

@@ -1,4 +1,4 @@
-"""Where the contracts of one consortium live: chain, addresses, and the block to read events from."""
+"""The deployment file: a consortium's chain, contract addresses and first block."""
 
 from typing import Annotated, Self
 
@@ -18,7 +18,7 @@ class InvalidDeploymentError(ProtocolError):
 
 
 class Deployment(BaseModel):
-    """The addresses of one deployment, as ``collegium hub init`` writes them."""
+    """The contract addresses of one consortium, as written by ``collegium hub init``."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
@@ -34,17 +34,17 @@ class Deployment(BaseModel):
     randomness: Address
     """The ``IRandomness`` contract from which Rounds takes its seeds."""
     randomness_code_hash: Digest | None = None
-    """Keccak-256 of the code at ``randomness`` if it is the consortium's own; None for block hashes."""
+    """Keccak-256 of the code at ``randomness`` if it is a custom contract; None for block hashes."""
     treasury: Address | None = None
-    """None in a consortium without money."""
+    """None if the consortium uses no payments or collateral."""
     block: Annotated[int, Field(ge=0)]
-    """The first block that can hold an event of these contracts."""
+    """The first block that can contain an event of these contracts."""
     min_phase_s: Annotated[int, Field(ge=1)] = 1
-    """The shortest phase that the contracts take: so terms are checked before anybody signs them."""
+    """The shortest phase that the contracts accept. Lets terms be validated before they are signed."""
 
     @property
     def addresses(self) -> dict[ContractName, str]:
-        """The contracts that clients call; the treasury only where there is one."""
+        """Addresses of the contracts that clients call, by name. Includes the treasury if there is one."""
         addresses: dict[ContractName, str] = {
             "Council": self.council,
             "Registry": self.registry,
@@ -59,12 +59,12 @@ class Deployment(BaseModel):
 
     @property
     def has_custom_randomness(self) -> bool:
-        """Whether the seeds come from the consortium's own contract instead of BlockhashRandomness."""
+        """Whether seeds come from a custom contract instead of ``BlockhashRandomness``."""
         return self.randomness_code_hash is not None
 
     @property
     def committed_contracts(self) -> dict[ContractName, str]:
-        """Every contract of this deployment whose code is among the committed artifacts."""
+        """Addresses of all contracts whose bytecode is in ``evm/artifacts``, by name."""
         contracts = self.addresses
         contracts["Settlement"] = self.settlement
         if not self.has_custom_randomness:
@@ -83,15 +83,15 @@ class Deployment(BaseModel):
 
     @property
     def rounds_domain(self) -> Domain:
-        """The EIP-712 domain of the messages of rounds."""
+        """The EIP-712 domain of proposals, commits and attestations."""
         return Domain(chain_id=self.chain_id, verifying_contract=self.rounds)
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """The deployment in ``data`` (JSON).
+        """Parse a deployment file.
 
         Raises:
-            InvalidDeploymentError: not JSON or not the schema; the message names the field.
+            InvalidDeploymentError: ``data`` is not JSON or violates the schema. The message names the field.
         """
         try:
             return cls.model_validate_json(data)
@@ -101,5 +101,5 @@ class Deployment(BaseModel):
             ) from error
 
     def to_json(self) -> bytes:
-        """The deployment as indented JSON, ending with a line feed."""
+        """Serialize as indented JSON with a trailing newline."""
         return (self.model_dump_json(indent=2) + "\n").encode()

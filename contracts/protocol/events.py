@@ -1,8 +1,8 @@
-"""The contracts' events, typed: one dataclass for each, decoded by their ABI.
+"""The contracts' events as dataclasses, and a decoder for their logs.
 
-Fields stand in the order of the event's parameters, which is how they are filled; a test holds their names to
-Solidity's. Addresses are checksummed, digests and contexts 0x text, amounts base units of the token, times
-unix seconds, scores micronats. Events that OpenZeppelin's parts emit are not among them.
+Fields are filled by position, in the order of the Solidity parameters; a test checks that the names match.
+Addresses are checksummed, digests and contexts are ``0x`` hex, amounts are in the token's base units, times
+in Unix seconds and scores in micronats. Events of inherited OpenZeppelin contracts are not included.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,12 +22,12 @@ from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import Terms
 from contracts.sanitize import sanitize_excerpt
 
-# Of the council.
+# Council events
 
 
 @dataclass(frozen=True)
 class ActionExecuted:
-    """Stands before the events of the call that it makes."""
+    """The council executed a governance action. Precedes the events of the call that it makes."""
 
     digest: str
     target: str
@@ -40,18 +40,18 @@ class ActionExecuted:
 
 @dataclass(frozen=True)
 class CouncilChanged:
-    """The whole council from now on; also at its creation."""
+    """The council's complete membership and threshold, after a change or at deployment."""
 
     members: tuple[str, ...]
     threshold: int
 
 
-# Of the registry.
+# Registry events
 
 
 @dataclass(frozen=True)
 class NodeAdmitted:
-    """Also when a dismissed node is admitted again."""
+    """A node was admitted, or re-admitted after a dismissal."""
 
     node: str
     signer: str
@@ -61,11 +61,15 @@ class NodeAdmitted:
 
 @dataclass(frozen=True)
 class NodeDismissed:
+    """A node was dismissed and gets no seat in later rounds."""
+
     node: str
 
 
 @dataclass(frozen=True)
 class SignerRotated:
+    """A node replaced its signing key."""
+
     node: str
     signer: str
     nonce: int
@@ -112,14 +116,18 @@ class OwnerChanged:
 
 @dataclass(frozen=True)
 class HelperNamed:
+    """The council named the account that may request rounds without being a node."""
+
     helper: str
 
 
-# Of the tasks.
+# Tasks events
 
 
 @dataclass(frozen=True)
 class TaskCreated:
+    """The council created a task."""
+
     task: int
     spec_digest: str
     terms: Terms
@@ -128,6 +136,8 @@ class TaskCreated:
 
 @dataclass(frozen=True)
 class Approved:
+    """A node approved a task."""
+
     task: int
     node: str
     policy_digest: str
@@ -138,6 +148,8 @@ class Approved:
 
 @dataclass(frozen=True)
 class Revoked:
+    """A node revoked its approval of a task."""
+
     task: int
     node: str
     nonce: int
@@ -147,28 +159,34 @@ class Revoked:
 
 @dataclass(frozen=True)
 class TaskPauseChanged:
+    """A task was paused or unpaused."""
+
     task: int
     is_paused: bool
 
 
 @dataclass(frozen=True)
 class TaskCancelled:
+    """The council cancelled a task. It ends once no round is open."""
+
     task: int
 
 
 @dataclass(frozen=True)
 class TaskEnded:
-    """No round will be opened any more."""
+    """A task ended. No further rounds can be requested."""
 
     task: int
     ended_unix_s: int
 
 
-# Of the rounds.
+# Rounds events
 
 
 @dataclass(frozen=True)
 class RoundRequested:
+    """A round was requested, and its seats were fixed."""
+
     task: int
     round: int
     parent_digest: str
@@ -179,7 +197,7 @@ class RoundRequested:
 
 @dataclass(frozen=True)
 class Drawn:
-    """In the order of the draw."""
+    """A round's proposers and voters were drawn. Both are in draw order."""
 
     task: int
     round: int
@@ -190,7 +208,7 @@ class Drawn:
 
 @dataclass(frozen=True)
 class PhaseChanged:
-    """At every change after Requested, closing ones included; the deadline is 0 where there is none."""
+    """A round entered any phase after Requested. The deadline is 0 if the round closed."""
 
     task: int
     round: int
@@ -201,6 +219,8 @@ class PhaseChanged:
 
 @dataclass(frozen=True)
 class Proposed:
+    """A proposer submitted its seal."""
+
     task: int
     round: int
     node: str
@@ -210,6 +230,8 @@ class Proposed:
 
 @dataclass(frozen=True)
 class Opened:
+    """A proposer disclosed the digests behind its seal."""
+
     task: int
     round: int
     node: str
@@ -219,6 +241,8 @@ class Opened:
 
 @dataclass(frozen=True)
 class Committed:
+    """A voter committed to its scores."""
+
     task: int
     round: int
     node: str
@@ -228,6 +252,8 @@ class Committed:
 
 @dataclass(frozen=True)
 class Revealed:
+    """A voter revealed its scores."""
+
     task: int
     round: int
     node: str
@@ -237,7 +263,7 @@ class Revealed:
 
 @dataclass(frozen=True)
 class Tallied:
-    """Arrays follow the opened proposals, ascending by node."""
+    """The votes were counted. There is one entry per opened proposal, sorted by node address."""
 
     task: int
     round: int
@@ -248,6 +274,8 @@ class Tallied:
 
 @dataclass(frozen=True)
 class Attested:
+    """A voter attested an aggregate."""
+
     task: int
     round: int
     node: str
@@ -258,7 +286,7 @@ class Attested:
 
 @dataclass(frozen=True)
 class Settled:
-    """At every close; only nodes with points or a fault, ascending."""
+    """A closed round's points and faults, for the nodes that have either, sorted by address."""
 
     task: int
     round: int
@@ -269,7 +297,7 @@ class Settled:
 
 @dataclass(frozen=True)
 class RoundClosed:
-    """``parent_digest`` is what the next round starts from."""
+    """A round closed. The next round starts from ``parent_digest``."""
 
     task: int
     round: int
@@ -280,7 +308,7 @@ class RoundClosed:
 
 @dataclass(frozen=True)
 class RoundVoided:
-    """Its points are taken back; its model and its faults stay."""
+    """The council revoked a round's points. Its model and its faults remain."""
 
     task: int
     round: int
@@ -288,18 +316,20 @@ class RoundVoided:
 
 @dataclass(frozen=True)
 class RelaySkipped:
-    """An item of a batch was refused; ``reason`` is the selector of its error."""
+    """A call in a relayed batch reverted. ``reason`` is the selector of its error."""
 
     index: int
     message_hash: str
     reason: str
 
 
-# Of the treasury.
+# Treasury events
 
 
 @dataclass(frozen=True)
 class Funded:
+    """Tokens were added to a task's reward pool."""
+
     task: int
     funder: str
     amount: int
@@ -307,6 +337,8 @@ class Funded:
 
 @dataclass(frozen=True)
 class Deposited:
+    """A node's collateral was topped up."""
+
     task: int
     node: str
     amount: int
@@ -314,6 +346,8 @@ class Deposited:
 
 @dataclass(frozen=True)
 class Withdrawn:
+    """Collateral was returned to a node."""
+
     task: int
     node: str
     amount: int
@@ -321,7 +355,7 @@ class Withdrawn:
 
 @dataclass(frozen=True)
 class Fined:
-    """``amount`` left the collateral; the council may waive it before the appeal ends."""
+    """A fine was deducted from a node's collateral. The council can waive it until the appeal deadline."""
 
     task: int
     round: int
@@ -333,7 +367,7 @@ class Fined:
 
 @dataclass(frozen=True)
 class RoundBooked:
-    """Stands after the round's fines."""
+    """The treasury applied a closed round's fines. Follows that round's ``Fined`` events."""
 
     task: int
     round: int
@@ -341,6 +375,8 @@ class RoundBooked:
 
 @dataclass(frozen=True)
 class Waived:
+    """The council waived a fine, which restores the collateral."""
+
     task: int
     round: int
     node: str
@@ -349,6 +385,8 @@ class Waived:
 
 @dataclass(frozen=True)
 class Claimed:
+    """A group was paid for its points."""
+
     task: int
     group: int
     payee: str
@@ -357,6 +395,8 @@ class Claimed:
 
 @dataclass(frozen=True)
 class Refunded:
+    """A funder received its share of the unearned pool."""
+
     task: int
     funder: str
     amount: int
@@ -396,12 +436,12 @@ EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
 
 
 def emitter_addresses(deployment: Deployment) -> list[str]:
-    """The addresses of the contracts that have events."""
+    """Return the addresses of the contracts listed in ``EVENTS``, for a log filter."""
     return [address for name, address in deployment.addresses.items() if name in EVENTS]
 
 
 class InvalidLogError(ProtocolError):
-    """A log does not have the shape of the event that its topic names."""
+    """A log's topics or data do not match the event that its first topic identifies."""
 
     code = "invalid_log"
 
@@ -419,8 +459,9 @@ class EventDecoder:
 
     @property
     def state_changing_topics(self) -> list[str]:
-        """First topics of all events but ``RelaySkipped``: anybody can cause those without end, and none
-        changes anything.
+        """The first topics of all events except ``RelaySkipped``.
+
+        That event changes no state, and anyone can emit it without limit.
         """
         return [
             "0x" + topic.hex()
@@ -431,10 +472,19 @@ class EventDecoder:
     def decode(
         self, address: str, topics: Sequence[bytes], data: bytes, only: type[Event] | None = None
     ) -> Event | None:
-        """The event in a log, or None if it is not one of this module's, or not the ``only`` one wanted.
+        """Decode a log into its event.
+
+        Args:
+            address: The contract that emitted the log.
+            topics: The log's topics.
+            data: The log's data.
+            only: If set, skip all other event types.
+
+        Returns:
+            The event, or None if it is unknown or skipped.
 
         Raises:
-            InvalidLogError: it does not have the event's shape.
+            InvalidLogError: The log is malformed.
         """
         if not topics:
             return None
@@ -446,7 +496,7 @@ class EventDecoder:
 
 @dataclass(frozen=True)
 class _EventLayout:
-    """One event: its dataclass, and of each parameter the ABI type and whether it is indexed."""
+    """An event's dataclass, and the (ABI type, is indexed) pair of each of its parameters."""
 
     event: type[Event]
     parameters: tuple[tuple[str, bool], ...]
@@ -467,14 +517,14 @@ class _EventLayout:
             event: Event = from_abi_value(self.event, values)
         except DECODING_ERRORS as error:
             raise InvalidLogError(
-                f"a log is no {self.event.__name__}: {sanitize_excerpt(str(error))}"
+                f"malformed {self.event.__name__} log: {sanitize_excerpt(str(error))}"
             ) from error
         return event
 
 
 @cache
 def _load_layouts(contract: abi.ContractName) -> Mapping[bytes, _EventLayout]:
-    """Shape by first topic, of a contract's events."""
+    """Return the layouts of a contract's events, keyed by first topic."""
     entries = {entry["name"]: entry for entry in abi.load(contract).abi if entry["type"] == "event"}
     layouts: dict[bytes, _EventLayout] = {}
     for event in EVENTS[contract]:

@@ -1,7 +1,8 @@
-"""The council's orders: what can be ordered, what is signed of it, and the file that collects signatures.
+"""Governance actions: the contract calls that the council signs, and the file that collects signatures.
 
-An order's words are made from its signed fields alone: whoever hands a member a file cannot make it read
-otherwise than it acts. Nothing here reads a chain, so who is a member is the caller's to know.
+A ``GovernanceCall`` says what to do. A ``GovernanceAction`` adds the chain, target, salt and expiry, and is
+what members sign. Its description is generated from the signed fields alone, so a file cannot describe one
+thing and do another. This module does not read the chain; the caller must check who is a member.
 """
 
 import secrets
@@ -32,14 +33,14 @@ from contracts.sanitize import describe_validation_error
 
 MAX_MEMBERS = 16
 MAX_VALIDITY_S = 30 * DAY_S
-"""The contract takes no order whose expiry lies further ahead."""
+"""The contract rejects an action that expires further in the future than this."""
 
 MemberSignature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){0,1024}$")]
-"""A wallet's (ERC-1271) may have any length, even none."""
+"""A council member's signature. A contract wallet's (ERC-1271) may have any length, including zero."""
 
 
 class InvalidGovernanceActionError(ProtocolError):
-    """An order is malformed, or is not for this deployment."""
+    """A governance action is malformed, expired or meant for a different deployment."""
 
     code = "invalid_governance_action"
 
@@ -49,33 +50,33 @@ class _Frozen(BaseModel):
 
 
 class _Call(_Frozen):
-    """A call that only the council may make. The class's name is the EIP-712 type's and the function's."""
+    """A call that only the council may make. The class is named after its EIP-712 type and function."""
 
     CONTRACT: ClassVar[ContractName]
     PARAMETERS: ClassVar[str]
-    """As in the EIP-712 type, in the order of the fields."""
+    """The parameters as written in the EIP-712 type string, in field order."""
 
     @abstractmethod
     def describe(self) -> tuple[str, ...]:
-        """What it does, in plain words; the first sentence can stand alone."""
+        """Describe the call in sentences. The first one works as a summary."""
 
     @classmethod
     def abi_types(cls) -> list[str]:
-        """The types of the function's parameters."""
+        """Return the ABI types of the function's parameters."""
         return [parameter.split()[0] for parameter in cls.PARAMETERS.split(",")]
 
     @classmethod
     def selector(cls) -> bytes:
-        """The function's selector."""
+        """Return the function's 4-byte selector."""
         return keccak(text=f"{cls.__name__[0].lower()}{cls.__name__[1:]}({','.join(cls.abi_types())})")[:4]
 
     @property
     def calldata(self) -> bytes:
-        """The call that the council's contract makes."""
+        """The calldata that the council contract sends to the target."""
         return self.selector() + abi_encode(self.abi_types(), self._arguments())
 
     def signed_values(self) -> list[object]:
-        """The values of ``PARAMETERS``."""
+        """Return the value of each entry of ``PARAMETERS``."""
         return self._arguments()
 
     def _arguments(self) -> list[object]:
@@ -164,7 +165,7 @@ class Pause(_Call):
 
 
 class Unpause(_Call):
-    """Let a paused task go on."""
+    """Resume a paused task."""
 
     CONTRACT = "Tasks"
     PARAMETERS = "uint64 task"
@@ -173,7 +174,7 @@ class Unpause(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
-        return (f"Let the paused task {self.task} go on.",)
+        return (f"Resume the paused task {self.task}.",)
 
 
 class Cancel(_Call):
@@ -186,11 +187,11 @@ class Cancel(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
-        return (f"Cancel task {self.task}.", "An open round is played to its end. This cannot be undone.")
+        return (f"Cancel task {self.task}.", "An open round runs to completion. This cannot be undone.")
 
 
 class VoidRound(_Call):
-    """Take back the points of a final round."""
+    """Revoke the points of a final round."""
 
     CONTRACT = "Rounds"
     PARAMETERS = "uint64 task,uint32 round"
@@ -207,7 +208,7 @@ class VoidRound(_Call):
 
 
 class Waive(_Call):
-    """Give a fine back."""
+    """Waive a fine, restoring the node's collateral."""
 
     CONTRACT = "Treasury"
     PARAMETERS = "uint64 task,uint32 round,address node"
@@ -222,7 +223,7 @@ class Waive(_Call):
 
 
 class SetMember(_Call):
-    """Add or remove a member of the council, and say how many must sign."""
+    """Add or remove a council member, and set the signature threshold."""
 
     CONTRACT = "Council"
     PARAMETERS = "address member,bool isMember,uint8 threshold"
@@ -234,7 +235,7 @@ class SetMember(_Call):
 
     def describe(self) -> tuple[str, ...]:
         change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
-        return (f"{change} the council; from then on {self.threshold} of its members must sign an order.",)
+        return (f"{change} the council; from then on {self.threshold} of its members must sign an action.",)
 
 
 GovernanceCall = (
@@ -244,10 +245,16 @@ CALL_TYPES: tuple[type[GovernanceCall], ...] = get_args(GovernanceCall)
 
 
 def parse_call(kind: str, fields: dict[str, object]) -> GovernanceCall:
-    """The action of that kind with these fields. Raises InvalidGovernanceActionError, which says what there is."""
+    """Build a governance call from its kind (such as ``admit``) and its fields.
+
+    Raises:
+        InvalidGovernanceActionError: The kind or a field is invalid. The message lists the valid ones.
+    """
     by_kind = {each.model_fields["kind"].default: each for each in CALL_TYPES}
     if kind not in by_kind:
-        raise InvalidGovernanceActionError(f"the kinds of orders are {', '.join(by_kind)}")
+        raise InvalidGovernanceActionError(
+            f"unknown kind of governance action; use one of {', '.join(by_kind)}"
+        )
     try:
         return by_kind[kind].model_validate(fields)
     except ValidationError as error:
@@ -258,10 +265,14 @@ def parse_call(kind: str, fields: dict[str, object]) -> GovernanceCall:
 
 
 def decode_call(calldata: bytes) -> GovernanceCall:
-    """The action that makes exactly this call. Raises InvalidGovernanceActionError: there is none."""
+    """Decode calldata into the governance call that encodes to exactly these bytes.
+
+    Raises:
+        InvalidGovernanceActionError: The selector is unknown, or the arguments are malformed.
+    """
     kind = next((each for each in CALL_TYPES if each.selector() == calldata[:4]), None)
     if kind is None:
-        raise InvalidGovernanceActionError(f"no order calls the function 0x{calldata[:4].hex()}")
+        raise InvalidGovernanceActionError(f"no governance action calls the function 0x{calldata[:4].hex()}")
     fields = [field for field in field_types(kind).items() if field[0] != "kind"]
     try:
         parts = zip(fields, decode(kind.abi_types(), calldata[4:]), strict=True)
@@ -269,14 +280,16 @@ def decode_call(calldata: bytes) -> GovernanceCall:
             {name: from_abi_value(field_type, part) for (name, field_type), part in parts}
         )
     except DECODING_ERRORS as error:
-        raise InvalidGovernanceActionError(f"the call has no valid arguments for {kind.__name__}") from error
+        raise InvalidGovernanceActionError(
+            f"the calldata has invalid arguments for {kind.__name__}"
+        ) from error
     if call.calldata != calldata:
-        raise InvalidGovernanceActionError(f"the call has more bytes than {kind.__name__} takes")
+        raise InvalidGovernanceActionError(f"the calldata has extra bytes after {kind.__name__}")
     return call
 
 
 class GovernanceAction(_Frozen):
-    """All that a member signs. ``council`` is the council's contract, ``target`` the one that it calls."""
+    """The message that council members sign. ``council`` is the multisig; it sends ``call`` to ``target``."""
 
     chain_id: Annotated[int, Field(ge=1, lt=1 << 256)]
     council: Address
@@ -289,7 +302,17 @@ class GovernanceAction(_Frozen):
     def draft(
         cls, call: GovernanceCall, deployment: Deployment, *, expiry_unix_s: int, salt: str | None = None
     ) -> Self:
-        """A new order, by default with a random salt. Raises InvalidGovernanceActionError: as ``require_for``."""
+        """Create an unsigned action.
+
+        Args:
+            call: What the council should do.
+            deployment: Provides the chain, the council and the target.
+            expiry_unix_s: The last second at which the action can be executed.
+            salt: 32 bytes that distinguish otherwise identical actions. Random by default.
+
+        Raises:
+            InvalidGovernanceActionError: The call needs a treasury that the deployment does not have.
+        """
         return cls(
             chain_id=deployment.chain_id,
             council=deployment.council,
@@ -300,7 +323,11 @@ class GovernanceAction(_Frozen):
         )
 
     def require_for(self, deployment: Deployment) -> None:
-        """Raises InvalidGovernanceActionError: chain, council, target or a task's gate is not this deployment's."""
+        """Check that the action is meant for ``deployment``.
+
+        Raises:
+            InvalidGovernanceActionError: The chain, council, target or a new task's gate differs.
+        """
         for name, stated, expected in (
             ("chain", self.chain_id, deployment.chain_id),
             ("council", self.council, deployment.council),
@@ -308,28 +335,34 @@ class GovernanceAction(_Frozen):
         ):
             if stated != expected:
                 raise InvalidGovernanceActionError(
-                    f"the order's {name} is {stated}; in this deployment it is {expected}"
+                    f"the action's {name} is {stated}; in this deployment it is {expected}"
                 )
 
     def require_current(self, now_unix_s: int) -> None:
-        """Raises InvalidGovernanceActionError: it has expired, or its expiry lies further ahead than the contract allows."""
+        """Check that the contract would accept the action's expiry at ``now_unix_s``.
+
+        Raises:
+            InvalidGovernanceActionError: It has expired, or expires more than 30 days from now.
+        """
         until, now = format_unix_time(self.expiry_unix_s), f"it is {format_unix_time(now_unix_s)} now"
         if self.expiry_unix_s < now_unix_s:
-            raise InvalidGovernanceActionError(f"the order expired at {until}; {now}")
+            raise InvalidGovernanceActionError(f"the action expired at {until}; {now}")
         if self.expiry_unix_s > now_unix_s + MAX_VALIDITY_S:
-            raise InvalidGovernanceActionError(f"the order holds until {until}: more than 30 days; {now}")
+            raise InvalidGovernanceActionError(
+                f"the action expires at {until}, more than 30 days ahead; {now}"
+            )
 
     @property
     def digest(self) -> str:
-        """The EIP-712 digest: what is signed, and the order's name everywhere."""
+        """The EIP-712 digest, which members sign and which identifies the action."""
         hashed = struct_hash(type(self.call).__name__, self._members())
         return format_digest(typed_digest(Domain(self.chain_id, self.council).separator, hashed))
 
     def typed_data(self) -> dict[str, Any]:
-        """What a wallet takes (``eth_signTypedData_v4``), ready for JSON."""
+        """Return the JSON-serializable payload for a wallet's ``eth_signTypedData_v4``."""
         name = type(self.call).__name__
         structs = {"EIP712Domain": Domain(self.chain_id, self.council).members, name: self._members()}
-        # JavaScript would round a larger number, and the wallet sign another one.
+        # Send large integers as strings: JavaScript would round them, and the wallet would sign other values.
         domain, message = (
             {
                 key: str(value) if isinstance(value, int) and value >= 1 << 53 else value
@@ -344,11 +377,11 @@ class GovernanceAction(_Frozen):
         return {"types": types, "primaryType": name, "domain": domain, "message": message}
 
     def describe(self) -> tuple[str, ...]:
-        """What it does, where and until when, in plain words."""
+        """Describe the call, its target and its expiry in sentences, for review before signing."""
         return (
             *self.call.describe(),
-            f"The council {self.council} on chain {self.chain_id} orders this of the contract {self.target}.",
-            f"The order can be executed once, until {format_unix_time(self.expiry_unix_s)}.",
+            f"The council {self.council} on chain {self.chain_id} sends this to the contract {self.target}.",
+            f"The action can be executed once, until {format_unix_time(self.expiry_unix_s)}.",
         )
 
     def _members(self) -> list[StructMember]:
@@ -371,41 +404,53 @@ def _find_target(call: GovernanceCall, deployment: Deployment) -> str:
 
 
 class GovernanceActionFile(_Frozen):
-    """An order with the signatures that it has so far, by member. Nobody has checked them."""
+    """A governance action with the signatures collected so far, by member. They are not verified."""
 
-    model_config = ConfigDict(defer_build=False)  # FastAPI warns of a body that is built late.
+    model_config = ConfigDict(defer_build=False)  # FastAPI warns about deferred body models.
 
     action: GovernanceAction
     signatures: Annotated[dict[Address, MemberSignature], Field(max_length=MAX_MEMBERS)] = {}
 
     @classmethod
     def parse(cls, data: bytes | str) -> Self:
-        """The file in ``data`` (JSON). Raises InvalidGovernanceActionError, which names the field."""
+        """Parse an action file from JSON.
+
+        Raises:
+            InvalidGovernanceActionError: The file is malformed. The message names the field.
+        """
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
             raise InvalidGovernanceActionError(
-                f"no order file: {describe_validation_error(error, 'the file')}"
+                f"invalid governance action file: {describe_validation_error(error, 'the file')}"
             ) from error
 
     def to_json(self) -> bytes:
-        """The file as indented JSON, ending with a line feed."""
+        """Serialize as indented JSON with a trailing newline."""
         return (self.model_dump_json(indent=2) + "\n").encode()
 
     def with_signature(self, member: str, signature: str) -> Self:
-        """With this as the member's signature. Raises InvalidGovernanceActionError: malformed, or one too many."""
+        """Return a copy with ``member``'s signature added or replaced.
+
+        Raises:
+            InvalidGovernanceActionError: The signature is malformed, or there are too many.
+        """
         try:
             return type(self)(action=self.action, signatures=self.signatures | {member: signature})
         except ValidationError as error:
             raise InvalidGovernanceActionError(describe_validation_error(error)) from error
 
     def signed(self, private_key: str | bytes) -> Self:
-        """With the signature of this key. Raises ValueError: the key is none."""
+        """Return a copy that is also signed with ``private_key``.
+
+        Raises:
+            ValueError: The key is invalid.
+        """
         signature = sign(bytes.fromhex(self.action.digest[2:]), private_key)
         return self.with_signature(derive_address(private_key), signature)
 
     def is_signed_by_key(self, member: str) -> bool:
-        """Whether the member's own key signed. Whether a wallet did, only the chain can say."""
+        """Return whether ``member`` has a valid ECDSA signature. ERC-1271 ones need an on-chain check."""
         digest, signature = bytes.fromhex(self.action.digest[2:]), self.signatures.get(member, "")
         try:
             return is_canonical(signature) and recover_signer(digest, signature) == member
@@ -414,7 +459,7 @@ class GovernanceActionFile(_Frozen):
 
     @property
     def calldata(self) -> bytes:
-        """The call of ``Council.execute`` with all signatures; one that does not hold makes it fail."""
+        """Calldata for ``Council.execute`` with all signatures. One invalid signature makes it revert."""
         action, signers = self.action, sorted(self.signatures, key=str.lower)
         types = ["address", "bytes", "bytes32", "uint64", "address[]", "bytes[]"]
         signatures = [self.signatures[signer] for signer in signers]

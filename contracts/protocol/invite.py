@@ -1,6 +1,6 @@
-"""The file that invites a network: the secret that lets it in, and where the consortium is.
+"""The invite file: a network's enrolment secret, the hub's address and the deployment.
 
-It comes from the hub, which is not trusted: the network compares the deployment with the council's members.
+The file comes from the untrusted hub, so the network must confirm the deployment with council members.
 """
 
 import re
@@ -18,13 +18,13 @@ _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE
 
 
 class InvalidInviteError(ProtocolError):
-    """A file is no invite."""
+    """An invite file is malformed."""
 
     code = "invalid_invite"
 
 
 class Invite(BaseModel):
-    """What ``collegium enrolment invite`` writes, and ``collegium node init`` reads."""
+    """The file that ``collegium enrolment invite`` writes and ``collegium node init`` reads."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
@@ -33,15 +33,21 @@ class Invite(BaseModel):
     secret: Annotated[str, Field(min_length=1, max_length=200, repr=False)]
     hub_url: HttpUrl
     hub_ca: Annotated[str | None, Field(min_length=1)] = None
-    """The certificates (PEM) of the hub's private authority; None where a public one vouches for the hub."""
+    """PEM certificates of the hub's private CA, or None if the hub uses a public CA."""
     deployment: Deployment
 
     @classmethod
     def without_secret(cls, network: str, hub_url: str, hub_ca: str | None, deployment: Deployment) -> Self:
-        """All that is known before the hub is asked; of ``hub_ca`` the certificates only, never a key.
+        """Build and validate an invite with a placeholder secret, before the hub issues the real one.
+
+        Args:
+            network: Name of the invited network.
+            hub_url: The hub's base URL.
+            hub_ca: PEM text of the hub's private CA, or None. Only certificates are copied, never a key.
+            deployment: The consortium's contracts.
 
         Raises:
-            InvalidInviteError: one of them is wrong.
+            InvalidInviteError: An argument is invalid.
         """
         certificates = (
             None if hub_ca is None else "".join(f"{each}\n" for each in _CERTIFICATE.findall(hub_ca))
@@ -54,14 +60,18 @@ class Invite(BaseModel):
             raise InvalidInviteError(f"the invite's {describe_validation_error(error)}") from None
 
     def to_json_with_secret(self, secret: str) -> str:
-        """The file's text."""
+        """Serialize the invite as JSON, with ``secret`` filled in."""
         return self.model_copy(update={"secret": secret}).model_dump_json(indent=2)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """The invite in a file's text. Raises InvalidInviteError, which never quotes the secret."""
+        """Parse an invite file.
+
+        Raises:
+            InvalidInviteError: The file is malformed. The message never contains the secret.
+        """
         try:
             return cls.model_validate_json(text)
         except ValidationError as error:
             fault = describe_validation_error(error, "the file")
-            raise InvalidInviteError(f"it is no file of `collegium enrolment invite` ({fault})") from None
+            raise InvalidInviteError(f"not an invite from `collegium enrolment invite` ({fault})") from None

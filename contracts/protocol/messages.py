@@ -1,7 +1,7 @@
-"""The protocol's typed messages: the same EIP-712 structs as in ``evm/src/Messages.sol``.
+"""The protocol's EIP-712 messages, mirroring the structs in ``evm/src/Messages.sol``.
 
-Field order and types here ARE the wire format; a test holds them to the type hashes in Solidity.
-Amounts of time are unix seconds, scores are millionths of a nat (micronats) per target token.
+Field order and types define the wire format; a test checks them against Solidity's type hashes. Times are
+Unix seconds. Scores are micronats (millionths of a nat) per target token.
 """
 
 from dataclasses import dataclass
@@ -37,16 +37,16 @@ from contracts.sanitize import describe_validation_error
 SCORE_LIMIT_MICRONATS = 8_000_000
 """Scores are clipped to ±8 nats."""
 BROKEN_SCORE = -(2**31)
-"""Sentinel: I hold bytes that match the digest, and they break the manifest or the bound on magnitudes."""
+"""Sentinel score: the adapter matches its digest, but violates the manifest or the magnitude limit."""
 UNAVAILABLE_SCORE = BROKEN_SCORE + 1
-"""Sentinel: I could not get bytes that match the digest."""
+"""Sentinel score: the voter could not fetch an adapter that matches the digest."""
 MAX_REPORT_BYTES = 1 << 20
 MAX_PROPOSERS = 16
 ZERO_ADDRESS = "0x" + "00" * 20
 _NAME, _VERSION = "Collegium", "2"
 
 
-# A checksum costs a hash, and every round names the same nodes again.
+# Cached: a checksum needs a Keccak hash, and the same addresses recur in every round.
 @lru_cache(maxsize=4096)
 def _checksum_address(text: str) -> str:
     if not is_address(text):
@@ -56,7 +56,7 @@ def _checksum_address(text: str) -> str:
 
 def _score_in_range(score: int) -> int:
     if score not in (BROKEN_SCORE, UNAVAILABLE_SCORE) and abs(score) > SCORE_LIMIT_MICRONATS:
-        raise ValueError(f"a score lies within ±{SCORE_LIMIT_MICRONATS} micronats or is a sentinel")
+        raise ValueError(f"a score must be within ±{SCORE_LIMIT_MICRONATS} micronats or be a sentinel")
     return score
 
 
@@ -81,19 +81,19 @@ Signature = Annotated[str, StringConstraints(pattern=r"^0x([0-9a-f]{2}){65,1024}
 
 @dataclass(frozen=True)
 class Domain:
-    """The EIP-712 domain: name ``Collegium``, version ``2``, a chain, the contract that takes the message."""
+    """An EIP-712 domain with the name ``Collegium`` and version ``2``, for one contract on one chain."""
 
     chain_id: int
     verifying_contract: str
 
     @property
     def members(self) -> list[StructMember]:
-        """The domain as a struct."""
+        """The members of the ``EIP712Domain`` struct."""
         return domain_members(_NAME, _VERSION, self.chain_id, self.verifying_contract)
 
     @property
     def separator(self) -> bytes:
-        """The domain's hash."""
+        """The EIP-712 domain separator."""
         return domain_separator(_NAME, _VERSION, self.chain_id, self.verifying_contract)
 
 
@@ -102,10 +102,10 @@ class _Message(BaseModel):
 
     @classmethod
     def parse(cls, fields: object) -> Self:
-        """The message in ``fields`` (JSON-like).
+        """Validate a message from a JSON-like object.
 
         Raises:
-            InvalidMessageError: a field is missing, unknown or out of range; the message names it.
+            InvalidMessageError: A field is missing, unknown or out of range. The error names it.
         """
         try:
             return cls.model_validate(fields)
@@ -114,7 +114,7 @@ class _Message(BaseModel):
 
 
 class _SignedMessage(_Message):
-    """A message that a node's signing key signs (EIP-712)."""
+    """Base class for messages that are signed as EIP-712 typed data."""
 
     FIELDS: ClassVar[tuple[tuple[str, str, str], ...]]
     """(python name, Solidity type, Solidity name), in the struct's order."""
@@ -122,19 +122,24 @@ class _SignedMessage(_Message):
     node: Address
 
     def digest(self, domain: Domain) -> bytes:
-        """The EIP-712 digest, which is what is signed."""
+        """Return the EIP-712 digest to sign."""
         members = [(kind, solidity_name, getattr(self, name)) for name, kind, solidity_name in self.FIELDS]
         return typed_digest(domain.separator, struct_hash(type(self).__name__, members))
 
     def sign(self, domain: Domain, private_key: str | bytes) -> str:
-        """The 65-byte signature of this message, as 0x text."""
+        """Sign the message and return the 65-byte signature as ``0x`` hex."""
         return sign(self.digest(domain), private_key)
 
     def require_signer(self, domain: Domain, signature: str, signer: str) -> None:
-        """Refuse a signature that ``signer`` did not make for this message in this domain.
+        """Verify an ECDSA signature of this message.
+
+        Args:
+            domain: The EIP-712 domain that the message must be signed for.
+            signature: The signature, as ``0x`` hex.
+            signer: The expected signer's address.
 
         Raises:
-            InvalidMessageError: malformed signature, or another signer.
+            InvalidMessageError: The signature is malformed or from a different signer.
         """
         recovered = recover_signer(self.digest(domain), signature)
         if recovered.lower() != signer.lower():
@@ -142,7 +147,7 @@ class _SignedMessage(_Message):
 
 
 class Approval(_SignedMessage):
-    """A node approves a task: all its terms, the spec among them, and its own policy (tasks contract)."""
+    """A node's consent to a task's terms (including the spec) under its own policy. Sent to ``Tasks``."""
 
     FIELDS = (
         ("node", "address", "node"),
@@ -161,7 +166,7 @@ class Approval(_SignedMessage):
 
 
 class Revocation(_SignedMessage):
-    """A node takes its approval of a task back, from the next round on (tasks contract)."""
+    """Withdraws a node's approval of a task, from the next round on. Sent to ``Tasks``."""
 
     FIELDS = (
         ("node", "address", "node"),
@@ -250,7 +255,7 @@ class OwnerChange(_SignedMessage):
 
 
 class Proposal(_SignedMessage):
-    """A proposer's adapter for a round, sealed so that no rival can copy it."""
+    """A proposer's hash commitment (seal) to its adapter, which keeps others from copying it."""
 
     FIELDS = (
         ("node", "address", "node"),
@@ -267,7 +272,7 @@ class Proposal(_SignedMessage):
 
 
 class Opening(_Message):
-    """The digests behind a seal; the seal proves them, so nobody signs this."""
+    """Discloses the digests behind a seal. Unsigned, because the seal authenticates it."""
 
     node: Address
     task: TaskNumber
@@ -277,18 +282,18 @@ class Opening(_Message):
     report_digest: Digest
 
     def seal(self, parent_digest: str) -> str:
-        """keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))."""
+        """Return ``keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))``."""
         values = [self.node, parent_digest, self.adapter_digest, self.report_digest]
         return format_digest(keccak(abi_encode(["address", "bytes32", "bytes32", "bytes32"], values)))
 
     def proposal(self, parent_digest: str) -> Proposal:
-        """The proposal that this opens, in a round with that parent."""
+        """Build the sealed proposal for this opening, given the round's parent."""
         seal = self.seal(parent_digest)
         return Proposal(node=self.node, task=self.task, round=self.round, context=self.context, seal=seal)
 
 
 class Commit(_SignedMessage):
-    """A voter binds itself to scores that it does not show yet."""
+    """A voter's hash commitment to scores that it reveals later."""
 
     FIELDS = (
         ("node", "address", "node"),
@@ -305,7 +310,7 @@ class Commit(_SignedMessage):
 
 
 class Reveal(_Message):
-    """The scores behind a commitment, one per proposal in the proposals' order; the commitment proves it."""
+    """Discloses a voter's scores, one per opened proposal. Unsigned: the commitment authenticates it."""
 
     node: Address
     task: TaskNumber
@@ -326,7 +331,7 @@ class Reveal(_Message):
         return format_digest(keccak(abi_encode(types, values)))
 
     def commit(self) -> Commit:
-        """The commit that this reveal opens."""
+        """Build the commit message for this reveal."""
         return Commit(
             node=self.node,
             task=self.task,
@@ -337,7 +342,7 @@ class Reveal(_Message):
 
 
 class Attestation(_SignedMessage):
-    """A voter's word on the aggregate: its digest, and loss(parent) − loss(aggregate) on its records."""
+    """A voter's statement of the aggregate's digest, and of loss(parent) − loss(aggregate) on its data."""
 
     FIELDS = (
         ("node", "address", "node"),
@@ -356,11 +361,11 @@ class Attestation(_SignedMessage):
 
 
 class Enrolment(_SignedMessage):
-    """A network binds its keys together, for an invite of the council; signed by the node's own account.
+    """A network's statement of its keys, in response to an invite. Signed by the node's own account.
 
-    The hub takes it, with the registry in the domain; no contract does. ``flower_key`` is the SuperNode's
-    public key as OpenSSH writes it, without a comment; ``certificate`` is the SHA-256 of the NVFlare
-    certificate's DER.
+    It uses the registry's EIP-712 domain, but only the hub verifies it. ``flower_key`` is the SuperNode's
+    public key in OpenSSH format, without a comment. ``certificate`` is the SHA-256 of the NVFlare certificate
+    in DER format.
     """
 
     FIELDS = (
@@ -375,13 +380,13 @@ class Enrolment(_SignedMessage):
     signer: Address
     network: NetworkName
     flower_key: FlowerKey | Literal[""]
-    """Empty while the network has none."""
+    """Empty if the network has no SuperNode key yet."""
     certificate: Digest
-    """Zeros while the network has none."""
+    """Zeros if the network has no certificate yet."""
     invite: Digest
-    """SHA-256 of the invite's text: the statement is for this invite and no other."""
+    """SHA-256 of the invite's secret text, which binds the statement to one invite."""
 
     def check_number(self, domain: Domain) -> str:
-        """Six groups of five digits, to be read out: 99 bits of what is signed, so of all its keys."""
+        """Return a fingerprint of the statement to compare by phone: six groups of five digits (99 bits)."""
         digits = f"{int.from_bytes(self.digest(domain), 'big') % 10**30:030}"
         return " ".join(digits[start : start + 5] for start in range(0, 30, 5))

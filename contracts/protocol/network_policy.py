@@ -1,4 +1,4 @@
-"""A network's policy: its hospitals' policies by digest. Approvals on chain name this document's digest."""
+"""The list of a network's hospital policies. On-chain approvals refer to its digest."""
 
 from typing import Annotated, Literal, Self
 
@@ -13,13 +13,13 @@ _SiteName = Annotated[str, StringConstraints(min_length=1, max_length=100)]
 
 
 class InvalidNetworkPolicyError(ProtocolError):
-    """A document is no network's policy."""
+    """A network policy document is malformed."""
 
     code = "invalid_network_policy"
 
 
 class NetworkPolicy(BaseModel):
-    """Each hospital's policy by its digest; zeros for one that has none."""
+    """The digest of each hospital's policy, by site name; zeros for a hospital without a policy."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
@@ -30,10 +30,11 @@ class NetworkPolicy(BaseModel):
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """The document in ``data`` (JSON).
+        """Parse a network policy from JSON.
 
         Raises:
-            InvalidNetworkPolicyError: not JSON or not the schema; the message names the field.
+            InvalidNetworkPolicyError: ``data`` is not JSON or violates the schema. The message names the
+                field.
         """
         try:
             return cls.model_validate_json(data)
@@ -43,12 +44,12 @@ class NetworkPolicy(BaseModel):
             ) from error
 
     def canonical_bytes(self) -> bytes:
-        """The document as RFC 8785 canonical JSON."""
+        """Serialize as canonical JSON (RFC 8785)."""
         return rfc8785.dumps(self.model_dump(mode="json", by_alias=True))
 
     @property
     def digest(self) -> str:
-        """What an approval names: SHA-256 of the canonical bytes, or zeros where no hospital has a policy."""
+        """The digest used in approvals: SHA-256 of the canonical JSON, or zeros if no site has a policy."""
         if set(self.sites.values()) == {ZERO_DIGEST}:
             return ZERO_DIGEST
         return sha256_digest(self.canonical_bytes())

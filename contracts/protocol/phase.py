@@ -19,7 +19,7 @@ class Phase(IntEnum):
 
     @property
     def label(self) -> str:
-        """The phase's name in APIs, logs and reports: lower case."""
+        """The lowercase name used in APIs, logs and reports."""
         return self.name.lower()
 
     @property

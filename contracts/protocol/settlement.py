@@ -1,10 +1,10 @@
-"""Seats, draw, contexts, tally, points, faults and payout: the reference that the Solidity is tested against.
+"""Reference implementation of the round rules: seats, draw, tally, points, faults and payouts.
 
-Pure functions over integers and text; nothing reads a chain. Every division rounds towards zero. Every order
-is ascending by node address unless it says "draw order". Scores and effects are micronats, points are units
-(a million a round). Within one call the same node must be spelled the same way.
+The Solidity contracts are tested against these pure functions. Divisions round towards zero. Sequences are
+sorted by node address unless described as in draw order. Scores and effects are in micronats; points are in
+units, one million per round. Within one call, a node's address must always use the same letter case.
 
-The rules, with their reasons, are in docs/protocol.md.
+``docs/protocol.md`` specifies the rules and explains them.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -22,35 +22,35 @@ from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNA
 from contracts.protocol.phase import Phase
 
 ROUND_POINTS = 1_000_000
-"""Units at stake in a final round; what nobody earns is not credited."""
+"""Units available in a final round. Unearned units are not credited to anyone."""
 PROPOSERS_POINTS = 600_000
 VOTERS_POINTS = ROUND_POINTS - PROPOSERS_POINTS
 MIN_VOTERS_FOR_RANKING = 4
-"""With fewer voters, a voter's ranking would be compared with the word of a single rival."""
+"""With fewer voters, a voter's ranking would be judged against a single competitor's scores."""
 UNITS_PER_POINT = 1_000
-"""People are shown points; the chain and the API count units."""
+"""User interfaces show points; the chain and the API count units."""
 BASIS_POINTS = 10_000
 ABORTS_UNTIL_PAUSE = 4
-"""So many aborted rounds in a row pause a task."""
+"""The number of consecutive aborted rounds that pauses a task."""
 NO_CONTEXT = "0x" + "00" * 16
-"""The context of a round whose draw has not happened."""
+"""The context of a round before its draw."""
 
 
 class Standing(IntEnum):
-    """What the votes say of a proposal, numbered as in Solidity."""
+    """The result of the vote on a proposal, numbered as in Solidity."""
 
     NONE = 0
     UNSCORED = 1
-    """Too many judges could not score it. It is left out, like a proposal that never arrived."""
+    """Too many judges could not score it. It is excluded, like a proposal that never arrived."""
     REFUSED = 2
     ACCEPTED = 3
     BROKEN = 4
     UNDECIDED = 5
-    """The missing reveals could still accept it, so the round cannot go on."""
+    """The missing reveals could have accepted it, so the round cannot continue."""
 
 
 class Fault(IntEnum):
-    """What a drawn node owed a round and did not give, from light to grave, numbered as in Solidity."""
+    """A drawn node's failure in a round, from least to most serious, numbered as in Solidity."""
 
     NONE = 0
     SILENT = 1
@@ -59,12 +59,12 @@ class Fault(IntEnum):
 
 
 FINE_BPS: Mapping[Fault, int] = {Fault.NONE: 0, Fault.SILENT: 100, Fault.UNREVEALED: 500, Fault.BROKEN: 2_000}
-"""Of the full collateral, where there is one."""
+"""The fine for each fault, in basis points of the full collateral."""
 
 
 @dataclass(frozen=True)
 class ProposalTally:
-    """What the votes say of one proposal."""
+    """The standing and the effect of one proposal after the vote."""
 
     node: str
     standing: Standing
@@ -72,7 +72,7 @@ class ProposalTally:
 
     @property
     def accepted(self) -> bool:
-        """Whether it goes into the aggregate."""
+        """Whether the proposal is included in the aggregate."""
         return self.standing is Standing.ACCEPTED
 
     @property
@@ -83,7 +83,7 @@ class ProposalTally:
 
 @dataclass(frozen=True)
 class Result:
-    """What a closed round gave a node; Solidity's ``ResultView``."""
+    """A node's points and fault in a closed round; Solidity's ``ResultView``."""
 
     node: str
     points: int
@@ -97,12 +97,12 @@ _Scores = Mapping[str, int | None]
 
 
 def sort_addresses(nodes: Iterable[str]) -> tuple[str, ...]:
-    """Nodes in the order of their addresses."""
+    """Sort addresses by numeric value, regardless of letter case."""
     return tuple(sorted(nodes, key=lambda node: int(node, 16)))
 
 
 def is_majority(responded: int, expected: int) -> bool:
-    """Whether more than half answered."""
+    """Return whether ``responded`` is more than half of ``expected``."""
     return 2 * responded > expected
 
 
@@ -110,7 +110,12 @@ def is_majority(responded: int, expected: int) -> bool:
 
 
 def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...]:
-    """One node per group, of the eligible nodes with their groups: sisters take the seat in turn."""
+    """Choose one node from each group to take part in a round. A group's nodes rotate.
+
+    Args:
+        groups: The group number of each eligible node.
+        round_number: Determines which node of each group has its turn.
+    """
     nodes_by_group: dict[int, list[str]] = {}
     for node in sort_addresses(groups):
         nodes_by_group.setdefault(groups[node], []).append(node)
@@ -120,9 +125,20 @@ def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...
 def draw(
     seed: str, seated: Iterable[str], balances: Mapping[str, int], proposers: int, voters: int
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Proposers and voters in draw order; ``balances`` are by node, its group's points at the request.
+    """Draw a round's proposers and voters with one Fisher-Yates shuffle of the seats.
 
-    The seats are shuffled once. The first propose, those below zero last of all. The others vote first.
+    The first seats propose; those with a negative balance only if there are too few others. The remaining
+    seats vote, followed by proposers if more voters are needed.
+
+    Args:
+        seed: The round's 32-byte seed.
+        seated: The seated nodes.
+        balances: For each node, its group's points when the round was requested.
+        proposers: The maximum number of proposers.
+        voters: The maximum number of voters.
+
+    Returns:
+        The proposers and the voters, each in draw order.
     """
     order = list(sort_addresses(seated))
     for i in range(len(order)):
@@ -133,7 +149,7 @@ def draw(
     return tuple(chosen), (*others, *chosen)[:voters]
 
 
-# Contexts: 128 bits that bind a signature to everything the last phase fixed
+# Contexts: 128-bit hashes that bind a message to the results of the previous phase
 
 
 def training_context(
@@ -147,7 +163,18 @@ def training_context(
     proposers: Sequence[str],
     voters: Sequence[str],
 ) -> str:
-    """The context of Training and Opening; proposers and voters in draw order."""
+    """Return the context that messages must carry in Training and Opening.
+
+    Args:
+        chain_id: The chain's ID.
+        rounds_contract: The address of the ``Rounds`` contract.
+        task: The task's number.
+        round_number: The round's number.
+        parent_digest: The adapter that the round starts from.
+        seed: The seed of the draw.
+        proposers: The proposers, in draw order.
+        voters: The voters, in draw order.
+    """
     return _context(
         ["uint256", "address", "uint64", "uint32", "bytes32", "bytes32", "address[]", "address[]"],
         [chain_id, rounds_contract, task, round_number, parent_digest, seed, proposers, voters],
@@ -155,7 +182,12 @@ def training_context(
 
 
 def committing_context(training: str, opened: Mapping[str, str]) -> str:
-    """The context of Committing and Revealing; ``opened`` has the adapters' digests by node."""
+    """Return the context that messages must carry in Committing and Revealing.
+
+    Args:
+        training: The result of ``training_context``.
+        opened: The adapter digest of each opened proposal, by node.
+    """
     nodes = sort_addresses(opened)
     return _context(
         ["bytes16", "address[]", "bytes32[]"], [training, nodes, [opened[node] for node in nodes]]
@@ -163,7 +195,7 @@ def committing_context(training: str, opened: Mapping[str, str]) -> str:
 
 
 def attesting_context(committing: str, tallies: Sequence[ProposalTally]) -> str:
-    """The context once the votes are counted."""
+    """Return the context for Attesting, from the ``committing_context`` and the tallies."""
     return _context(
         ["bytes16", "uint8[]", "int32[]"],
         [committing, [each.standing for each in tallies], [each.effect_micronats for each in tallies]],
@@ -208,7 +240,7 @@ def tally(
         opened: The proposers that opened a proposal.
         voters: All drawn voters, including those that sent nothing.
         reveals: The scores that were revealed.
-        tolerance_micronats: The harm that an accepted proposal may do.
+        tolerance_micronats: The largest loss increase that an accepted proposal may cause.
 
     Returns:
         One tally per proposal, ascending by node.
@@ -278,9 +310,10 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) ->
 
 
 def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
-    """What each accepted proposal weighs in the aggregate, from the effects of all of them, in their order.
+    """Return the aggregation weight of each accepted proposal, given all their effects.
 
-    Equal, or in proportion to the positive effect where the rule says so; none positive: equal.
+    With ``improvement`` weighting, a weight is the effect if that is positive, and otherwise 0. Weights are
+    equal for other rules, or if no effect is positive.
     """
     positive = tuple(max(0, each) for each in effects_micronats)
     if get_weighting(rule) == "equal" or not any(positive):
@@ -320,7 +353,7 @@ class Votes:
         voters: All drawn voters.
         opened: The proposers that opened a proposal.
         reveals: The scores that were revealed.
-        tolerance_micronats: The harm that an accepted proposal may do.
+        tolerance_micronats: The largest loss increase that an accepted proposal may cause.
     """
 
     proposers: Collection[str]
@@ -341,7 +374,13 @@ class Votes:
         return tuple(each for each in tallies if each.accepted or each.refused)
 
     def effect_with(self, proposer: str, node: str, score: int) -> int:
-        """Return a proposal's effect with the judge ``node``'s score replaced; 0 if it was not opened."""
+        """Return the effect that a proposal would have with one judge's score replaced.
+
+        Args:
+            proposer: The proposal's node. The result is 0 if it opened no proposal.
+            node: The judge whose score is replaced.
+            score: The replacement, in micronats.
+        """
         scores = self.scores.get(proposer, {})
         return effect(score if judge == node else given for judge, given in scores.items())
 
@@ -428,10 +467,21 @@ def find_faults(
     revealed: Collection[str],
     tallies: Iterable[ProposalTally],
 ) -> dict[str, Fault]:
-    """The gravest fault of each node that has one, in a round that closed at the end of ``last_phase``.
+    """Return the most serious fault of each node that has one.
 
-    Where half or more of those asked were silent, it was the hub or the chain, and nobody owes. A round that
-    a pause or an expiry aborts has no faults, and this is not asked.
+    A missing message is a fault only if a majority of the expected messages arrived; otherwise the hub or the
+    chain is assumed to have failed. Do not call this for a round aborted by a pause or an expiry, which has
+    no faults.
+
+    Args:
+        last_phase: The phase at whose end the round closed.
+        proposers: All drawn proposers.
+        voters: All drawn voters.
+        sealed: The proposers that submitted a seal.
+        opened: The proposers that opened their proposal.
+        committed: The voters that committed.
+        revealed: The voters that revealed.
+        tallies: The tallies, if the round got that far.
     """
     found: dict[str, Fault] = {}
     for phase, expected, responded, fault in (
@@ -446,24 +496,43 @@ def find_faults(
 
 
 def build_results(earned: Mapping[str, int], faults: Mapping[str, Fault]) -> tuple[Result, ...]:
-    """Points and faults as the chain states them: only of nodes that have either."""
+    """Combine points and faults as the chain reports them, omitting nodes that have neither."""
     nodes = sort_addresses({*faults, *(node for node, units in earned.items() if units)})
     return tuple(Result(node, earned.get(node, 0), faults.get(node, Fault.NONE)) for node in nodes)
 
 
-# Money, in base units of the treasury's token
+# Payments, in base units of the treasury's token
 
 
 def compute_fine(fault: Fault, collateral: int, held: int) -> int:
-    """What a fault costs a node that has ``held`` left of the full ``collateral``."""
+    """Return the fine for a fault.
+
+    Args:
+        fault: The node's fault.
+        collateral: The full collateral, of which the fine is a fixed share.
+        held: The node's remaining collateral, which caps the fine.
+    """
     return min(held, collateral * FINE_BPS[fault] // BASIS_POINTS)
 
 
 def compute_payout(funded: int, rounds: int, balance: int) -> int:
-    """What a group's points of a task are worth."""
+    """Return the payment for a group's points in a task, rounded down.
+
+    Args:
+        funded: The task's total pool.
+        rounds: The number of rounds in the task's terms.
+        balance: The group's points, in units. A negative balance pays nothing.
+    """
     return funded * max(0, balance) // (rounds * ROUND_POINTS)
 
 
 def compute_refund(funded: int, rounds: int, earned: int, part: int) -> int:
-    """What a funder of ``part`` gets back; ``earned`` is the sum of the balances above 0."""
+    """Return a funder's share of the unearned pool, rounded down.
+
+    Args:
+        funded: The task's total pool.
+        rounds: The number of rounds in the task's terms.
+        earned: The sum of all positive balances, in units.
+        part: The amount that this funder contributed.
+    """
     return (funded - compute_payout(funded, rounds, earned)) * part // funded if funded else 0

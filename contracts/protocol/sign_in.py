@@ -1,8 +1,8 @@
-"""How a node's signing key proves itself to a hub: a text after EIP-4361, signed as a personal message.
+"""Sign-In with Ethereum (EIP-4361) for nodes: authenticates a node's signing key to a hub.
 
-The node writes the text itself, out of the address that it dialled and the deployment that it trusts; of the
-hub's challenge it takes the nonce and the times only. So no hub gets a signature that another would accept.
-A contract wallet (ERC-1271) signs in too, where it accepts the digest of the text.
+The node builds the message itself, from the URL that it connected to and the deployment that it trusts. It
+takes only the nonce and the timestamps from the hub's challenge, so a hub cannot obtain a signature that
+another hub would accept. Contract wallets (ERC-1271) can sign in by accepting the message's digest.
 """
 
 import re
@@ -19,7 +19,18 @@ _NONCE = re.compile(r"[A-Za-z0-9]{16,64}")
 
 @dataclass(frozen=True)
 class SignIn:
-    """What is signed: who (``signer``, for ``node``), where (``url``, chain, registry), and when."""
+    """An EIP-4361 sign-in message.
+
+    Attributes:
+        url: The hub's URL.
+        node: The address of the node that signs in.
+        signer: The address of its signing key.
+        chain_id: The consortium's chain.
+        registry: The address of the registry contract.
+        nonce: The hub's challenge: 16 to 64 letters and digits.
+        issued_unix_s: Start of the validity period.
+        expires_unix_s: Its end, at most ``MAX_CHALLENGE_S`` later.
+    """
 
     url: str
     node: str
@@ -32,18 +43,18 @@ class SignIn:
 
     def __post_init__(self) -> None:
         if _NONCE.fullmatch(self.nonce) is None:
-            raise InvalidMessageError("a sign-in's nonce has 16 to 64 letters and digits")
+            raise InvalidMessageError("a sign-in nonce must have 16 to 64 letters and digits")
         if not 0 < self.expires_unix_s - self.issued_unix_s <= MAX_CHALLENGE_S:
-            raise InvalidMessageError(f"a sign-in lasts at most {MAX_CHALLENGE_S} s")
+            raise InvalidMessageError(f"a sign-in must expire after it is issued, within {MAX_CHALLENGE_S} s")
 
     @property
     def domain(self) -> str:
-        """The hub's host, with its port where it is not the usual one."""
+        """The hub's host, with the port if the URL has one."""
         return parse_domain(self.url)
 
     @property
     def text(self) -> str:
-        """What a person would read before signing."""
+        """The human-readable message that is signed."""
         return (
             f"{self.domain} wants you to sign in with your Ethereum account:\n"
             f"{self.signer}\n\n"
@@ -57,26 +68,30 @@ class SignIn:
         )
 
     def sign(self, private_key: str) -> str:
-        """The signature by a key, 65 bytes in hex."""
+        """Sign the message and return the 65-byte signature as ``0x`` hex."""
         return sign(self.digest, private_key)
 
     @property
     def digest(self) -> bytes:
-        """What a key signs, and what a contract wallet is asked about."""
+        """The EIP-191 digest of ``text``, which a key signs or a contract wallet validates."""
         return personal_digest(self.text)
 
     def recover_signer(self, signature: str) -> str:
-        """Who signed this text. Raises InvalidMessageError."""
+        """Return the address that signed this message.
+
+        Raises:
+            InvalidMessageError: The signature is malformed.
+        """
         return recover_signer(self.digest, signature)
 
 
 def parse_domain(url: str) -> str:
-    """Host and port of a URL, lower case."""
+    """Return a URL's host and port, in lowercase."""
     return urlsplit(url).netloc.rpartition("@")[2].lower()
 
 
 def parse_origin(url: str) -> str:
-    """Scheme, host and port of a URL."""
+    """Return a URL's origin: scheme, host and port, in lowercase."""
     return f"{urlsplit(url).scheme.lower()}://{parse_domain(url)}"
 
 

@@ -1,8 +1,8 @@
-"""Signatures of accounts, EIP-712 and EIP-191: what is hashed, who signed it.
+"""ECDSA signing and recovery, with EIP-712 and EIP-191 hashing.
 
-Private keys are 0x text or bytes, signatures 0x text of r ‖ s ‖ v. ``eth_keys`` does the arithmetic, in C
-where ``coincurve`` is installed. The hashing is here, for flat structs only: ``eth_account`` has it too, and
-a test holds both to the same, but importing that takes as long as all else that a node imports.
+Private keys are ``0x`` hex or bytes. Signatures are ``0x`` hex of r ‖ s ‖ v. ``eth_keys`` does the curve
+arithmetic, in C if ``coincurve`` is installed. The hashing of flat structs is implemented here because
+importing ``eth_account`` would double a node's import time; a test checks that both agree.
 """
 
 from collections.abc import Sequence
@@ -18,22 +18,36 @@ from eth_utils.exceptions import ValidationError
 from contracts.errors import InvalidMessageError
 
 _CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
-"""Of the curve's group: private keys lie below."""
+"""The order of secp256k1. Private keys are below it."""
 _V_OFFSET = 27
 _SIGNATURE_BYTES = 65
 
 StructMember = tuple[str, str, object]
-"""Of a struct: Solidity's type and name, and the value; digests and contexts are 0x text."""
+"""A struct member as (Solidity type, name, value). Byte values are ``0x`` hex strings."""
 
 
 @cache
 def domain_separator(name: str, version: str, chain_id: int, verifying_contract: str) -> bytes:
-    """The hash of an EIP-712 domain."""
+    """Return the EIP-712 domain separator.
+
+    Args:
+        name: Name of the signing domain.
+        version: Version of the signing domain.
+        chain_id: The EIP-155 chain ID.
+        verifying_contract: Address of the contract that checks the signature.
+    """
     return struct_hash("EIP712Domain", domain_members(name, version, chain_id, verifying_contract))
 
 
 def domain_members(name: str, version: str, chain_id: int, verifying_contract: str) -> list[StructMember]:
-    """An EIP-712 domain as a struct."""
+    """Return the members of the ``EIP712Domain`` struct.
+
+    Args:
+        name: Name of the signing domain.
+        version: Version of the signing domain.
+        chain_id: The EIP-155 chain ID.
+        verifying_contract: Address of the contract that checks the signature.
+    """
     return [
         ("string", "name", name),
         ("string", "version", version),
@@ -43,7 +57,12 @@ def domain_members(name: str, version: str, chain_id: int, verifying_contract: s
 
 
 def struct_hash(struct: str, members: Sequence[StructMember]) -> bytes:
-    """EIP-712's ``hashStruct`` of a struct of numbers, addresses, text and bytes of fixed length."""
+    """Return EIP-712's ``hashStruct`` for a flat struct of numbers, addresses, strings and ``bytesN``.
+
+    Args:
+        struct: The struct's type name.
+        members: Its members, in declaration order.
+    """
     types = ["bytes32"]
     values: list[object] = [type_hash(struct, tuple((kind, name) for kind, name, _ in members))]
     for kind, _, value in members:
@@ -54,45 +73,53 @@ def struct_hash(struct: str, members: Sequence[StructMember]) -> bytes:
 
 
 def typed_digest(separator: bytes, hash_of_struct: bytes) -> bytes:
-    """What is signed of an EIP-712 message."""
+    """Return the EIP-712 digest to sign, given a domain separator and a struct hash."""
     return keccak(b"\x19\x01" + separator + hash_of_struct)
 
 
 def personal_digest(text: str) -> bytes:
-    """What is signed of a text that a person reads in a wallet (EIP-191, version 0x45)."""
+    """Return the digest that ``personal_sign`` signs for ``text`` (EIP-191, version 0x45)."""
     data = text.encode()
     return keccak(b"\x19Ethereum Signed Message:\n" + str(len(data)).encode() + data)
 
 
 def new_private_key() -> str:
-    """A key that nobody has, 0x text."""
+    """Generate a random private key, as ``0x`` hex."""
     while not 0 < int.from_bytes(secret := token_bytes(32)) < _CURVE_ORDER:
         continue
     return "0x" + secret.hex()
 
 
 def derive_address(private_key: str | bytes) -> str:
-    """The account of a private key. Raises ValueError: it is none; the message does not tell it."""
+    """Return the checksummed address of a private key.
+
+    Raises:
+        ValueError: The key is invalid. The message does not contain it.
+    """
     return str(_key(private_key).public_key.to_checksum_address())
 
 
 def sign(digest: bytes, private_key: str | bytes) -> str:
-    """The signature of a digest. Raises ValueError: the key is none."""
+    """Sign a 32-byte digest and return r ‖ s ‖ v as ``0x`` hex, with v = 27 or 28.
+
+    Raises:
+        ValueError: The private key is invalid.
+    """
     signature: bytes = _key(private_key).sign_msg_hash(digest).to_bytes()
     return "0x" + signature[:-1].hex() + f"{signature[-1] + _V_OFFSET:02x}"
 
 
 def recover_signer(digest: bytes, signature: str) -> str:
-    """The address of the account that signed a digest.
+    """Return the checksummed address that signed ``digest``.
 
     Raises:
-        InvalidMessageError: the signature is not one that any account could have made.
+        InvalidMessageError: The signature is malformed.
     """
     try:
         data = bytes.fromhex(signature.removeprefix("0x"))
         if len(data) != _SIGNATURE_BYTES:
             raise InvalidMessageError(f"the signature cannot be read: it has {len(data)} bytes")
-        # Some wallets count v from 0.
+        # Some wallets use 0 and 1 for v instead of 27 and 28.
         v = data[-1] - _V_OFFSET if data[-1] >= _V_OFFSET else data[-1]
         recovered = Signature(data[:-1] + bytes([v])).recover_public_key_from_msg_hash(digest)
     except (BadSignature, ValidationError, ValueError) as error:
@@ -103,7 +130,10 @@ def recover_signer(digest: bytes, signature: str) -> str:
 
 
 def is_canonical(signature: str) -> bool:
-    """Whether a key's signature has the one form that contracts take; anybody can make its other forms."""
+    """Return whether an ECDSA signature has the form that the contracts accept: low s, and v ≥ 27.
+
+    Signatures are malleable: anyone can derive the other forms from this one.
+    """
     data = bytes.fromhex(signature.removeprefix("0x"))
     return (
         len(data) == _SIGNATURE_BYTES
@@ -121,13 +151,13 @@ def _key(private_key: str | bytes) -> PrivateKey:
 
 @cache
 def type_hash(struct: str, members: tuple[tuple[str, str], ...]) -> bytes:
-    """EIP-712's ``typeHash`` of a flat struct; a member is Solidity's type and name."""
+    """Return EIP-712's ``typeHash`` of a flat struct, given its name and (type, name) members."""
     fields = ",".join(f"{kind} {name}" for kind, name in members)
     return keccak(text=f"{struct}({fields})")
 
 
 def _encodable(kind: str, value: object) -> tuple[str, object]:
-    """A member as the hash of its struct holds it: text and bytes of any length by their hash."""
+    """Return a member's type and value as ``hashStruct`` encodes them; a string becomes its hash."""
     if kind == "string":
         assert isinstance(value, str)
         return "bytes32", keccak(text=value)

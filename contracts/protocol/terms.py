@@ -1,4 +1,4 @@
-"""The terms of a task: what the council fixes, the chain holds, and every approval signs whole."""
+"""A task's terms: the parameters that the council sets on chain and that every approval signs."""
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
@@ -19,9 +19,9 @@ MAX_VOTERS = 64
 MAX_SEATS = 256
 MAX_START_DELAY_S = 90 * DAY_S
 MAX_IDLE_S = 30 * DAY_S
-"""A task that plays no round for so long, and for the longest round beyond it, can be ended by anyone."""
+"""Anyone can end a task that has completed no round for this long plus ``Terms.longest_round_s``."""
 TIMED_TERMS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s")
-"""None of them may be shorter than a deployment's shortest phase."""
+"""The terms that must be at least the deployment's ``min_phase_s``."""
 _YEAR_10000_UNIX_S = 253_402_300_800
 
 _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
@@ -42,23 +42,23 @@ DEFAULT_TERMS: dict[str, object] = {
     "not_before_unix_s": 0,
     "gate": ZERO_ADDRESS,
 }
-"""What ``collegium task create`` takes where nothing else is said."""
+"""The defaults of ``collegium task create``."""
 
 
 def parse_term_assignments(pairs: Iterable[str]) -> dict[str, object]:
-    """Terms that a person gave as NAME=VALUE; ``Terms.parse`` says which are wrong."""
+    """Parse ``NAME=VALUE`` strings into a dict, converting integers. ``Terms.parse`` validates it."""
     parts = (pair.partition("=") for pair in pairs)
     return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
 
 
 class InvalidTermsError(ProtocolError):
-    """The chain would not create a task with these terms."""
+    """The contracts would reject a task with these terms."""
 
     code = "invalid_terms"
 
 
 class Terms(BaseModel):
-    """The terms of a task, as the chain holds them. ``gate`` is the treasury, or zero for no money."""
+    """The on-chain terms of a task. ``gate`` is the treasury's address, or zero for an unpaid task."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, hide_input_in_errors=True)
 
@@ -67,7 +67,7 @@ class Terms(BaseModel):
         "uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,"
         "uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
     )
-    """The fields as Solidity has them, in the same order."""
+    """The members of the Solidity struct, in the same order as the fields."""
 
     spec_digest: Digest
     initial_adapter_digest: Digest
@@ -96,23 +96,31 @@ class Terms(BaseModel):
     @classmethod
     def _notice_covers_appeal(cls, gate: str, info: ValidationInfo) -> str:
         if gate != ZERO_ADDRESS and info.data.get("notice_s", 0) < info.data.get("appeal_s", 0):
-            raise ValueError("with money, notice_s must be at least appeal_s")
+            raise ValueError("with a treasury, notice_s must be at least appeal_s")
         return gate
 
     @classmethod
     def parse(cls, fields: object) -> Self:
-        """The terms in ``fields`` (JSON-like). Raises InvalidTermsError, which names the field and its bound."""
+        """Validate terms from a JSON-like object.
+
+        Raises:
+            InvalidTermsError: A field is invalid. The message names it and its limit.
+        """
         try:
             return cls.model_validate(fields)
         except ValidationError as error:
             raise InvalidTermsError(f"terms.{describe_validation_error(error)}") from error
 
     def require_creatable(self, *, min_phase_s: int, now_unix_s: int) -> None:
-        """Check the bounds that depend on the deployment and the time. Raises InvalidTermsError."""
+        """Check the limits that depend on the deployment and on the current time.
+
+        Raises:
+            InvalidTermsError: A duration is below ``min_phase_s``, or the start is too far in the future.
+        """
         for name in TIMED_TERMS:
             if getattr(self, name) < min_phase_s:
                 raise InvalidTermsError(
-                    f"terms.{name}: these contracts ask for at least {min_phase_s} seconds"
+                    f"terms.{name}: this deployment requires at least {min_phase_s} seconds"
                 )
         if self.not_before_unix_s > now_unix_s + MAX_START_DELAY_S:
             raise InvalidTermsError(
@@ -121,22 +129,29 @@ class Terms(BaseModel):
 
     @property
     def digest(self) -> str:
-        """What an approval signs: ``keccak256(abi.encode(terms))``."""
+        """The digest that an approval signs: ``keccak256(abi.encode(terms))``."""
         types = [member.split()[0] for member in self.STRUCT.split(",")]
         return format_digest(keccak(abi_encode(types, [value for _, value in self])))
 
     @property
     def has_money(self) -> bool:
-        """Whether a treasury belongs to the task."""
+        """Whether the task uses a treasury for payments and collateral."""
         return self.gate != ZERO_ADDRESS
 
     @property
     def longest_round_s(self) -> int:
-        """All phases to their deadlines: the draw may take as long as Training, Opening as Revealing."""
+        """The duration of a round in which every phase runs to its deadline.
+
+        Requested has the same limit as Training, and Opening the same as Revealing.
+        """
         return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
 
     def describe(self, collateral: str | None = None) -> tuple[str, ...]:
-        """Every field in ten plain sentences; ``collateral`` is the treasury's, with its unit, if known."""
+        """Describe all terms in ten sentences, for a user to review before signing.
+
+        Args:
+            collateral: The treasury's collateral with its unit, such as ``500 EURC``, if known.
+        """
         start = (
             f", and not before {format_unix_time(self.not_before_unix_s)}" if self.not_before_unix_s else ""
         )
@@ -155,21 +170,21 @@ class Terms(BaseModel):
             cost, waive = "are recorded as faults", ""
             money = "There is no money in this task: nobody pays, is paid or is fined."
         return (
-            f"The task trains by the spec {self.spec_digest}, from the adapter {self.initial_adapter_digest}, for "
-            f"{_pluralize(self.rounds, 'round')}; an aborted round is played again.",
+            f"The task trains with the spec {self.spec_digest}, from the adapter {self.initial_adapter_digest}, for "
+            f"{_pluralize(self.rounds, 'round')}; an aborted round is repeated.",
             "Networks of one owner share one seat and take turns in it; a round begins only with at least "
             f"{self.min_seats} seats{start}.",
             f"Each round draws up to {self.proposers} seats to propose an adapter and up to {self.voters} "
-            "to vote; a seat whose points are below zero proposes only if others are lacking.",
+            "to vote; a seat whose points are below zero proposes only if there are too few others.",
             f"There is at most {format_duration(self.training_s)} to train, {format_duration(self.committing_s)} "
             f"to score, {format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
-            f"that it harms by no more than {tolerance} nats per token.",
+            f"that it increases the loss by no more than {tolerance} nats per token.",
             "A final round has 1,000 points, 600 for proposers by their margin above that limit and 400 for "
             "voters whose scores agree with the others'; only a refused adapter costs points.",
-            f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing answer counts "
-            "only when most of those asked did answer.",
+            f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing message counts "
+            "only if most of the other expected messages arrived.",
             f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} after a round "
             f"to void its points{waive}.",
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
@@ -180,7 +195,7 @@ class Terms(BaseModel):
 
 
 def format_duration(seconds: int) -> str:
-    """A duration for people, exactly: ``1 hour 30 minutes``."""
+    """Format a duration without rounding, such as ``1 hour 30 minutes``."""
     parts = []
     for unit, size_s in (("day", DAY_S), ("hour", 3_600), ("minute", 60), ("second", 1)):
         count, seconds = divmod(seconds, size_s)
@@ -190,7 +205,7 @@ def format_duration(seconds: int) -> str:
 
 
 def format_unix_time(unix_s: int) -> str:
-    """A time for people, exactly."""
+    """Format a Unix time as ``YYYY-MM-DD HH:MM:SS UTC``, or as a number beyond the year 9999."""
     if unix_s >= _YEAR_10000_UNIX_S:
         return f"unix time {unix_s}"
     return f"{datetime.fromtimestamp(unix_s, UTC):%Y-%m-%d %H:%M:%S} UTC"

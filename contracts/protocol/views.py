@@ -1,7 +1,7 @@
-"""The contracts' views, typed: the one reader of nodes and verifier, by the committed ABI.
+"""Typed access to the contracts' view functions, shared by the nodes and the verifier.
 
-The caller brings the ``eth_call``, and with it the endpoint, the block and its own errors. Each dataclass has
-the fields of the Solidity struct of its name, in their order. A digest or a time that is not there is zero.
+The caller supplies ``eth_call`` and thereby chooses the endpoint and the block. Each dataclass mirrors the
+Solidity struct of the same name, in field order. Unset digests and times are zero.
 """
 
 from collections.abc import Mapping
@@ -23,19 +23,20 @@ from contracts.sanitize import sanitize_excerpt
 
 _T = TypeVar("_T")
 MAX_VIEW_RESULT_BYTES = 128 << 10
-"""A round of 16 proposers, 64 voters and 256 seats takes about 80 KiB. Not more: a lying answer may point to
-the same array many times, so that what it decodes to grows with the square of its length."""
+"""Limit on a view's return data. The largest round (16 proposers, 64 voters, 256 seats) takes about 80 KiB. Keep
+it tight: malicious data can point to the same array many times, so the decoded size grows quadratically.
+"""
 
 
 class InvalidViewError(ProtocolError):
-    """A view cannot be read: the answer is none to the call, or the deployment lacks the contract."""
+    """A view returned malformed data, or the deployment does not have the contract."""
 
     code = "invalid_view"
 
 
 @dataclass(frozen=True)
 class NodeView:
-    """``group`` is 0 for a node that was never admitted."""
+    """A node's registry entry. ``group`` is 0 for a node that was never admitted."""
 
     node: str
     signer: str
@@ -46,7 +47,11 @@ class NodeView:
 
 @dataclass(frozen=True)
 class TaskView:
-    """Played rounds are the final and the rejected ones; ``parent_digest`` is where the next one starts."""
+    """The on-chain state of a task.
+
+    ``rounds_played`` counts final and rejected rounds. ``parent_digest`` is the adapter that the next round
+    starts from.
+    """
 
     terms: Terms
     created_unix_s: int
@@ -61,13 +66,13 @@ class TaskView:
 
     @property
     def is_over(self) -> bool:
-        """Whether no round of it is open, or will ever be."""
+        """Whether the task has ended, so that no round is open or can be requested."""
         return self.ended_unix_s != 0
 
 
 @dataclass(frozen=True)
 class SealView:
-    """A proposal that is not opened."""
+    """A sealed proposal that has not been opened."""
 
     node: str
     seal: str
@@ -84,13 +89,13 @@ class ProposalView:
 
     @property
     def accepted(self) -> bool:
-        """Whether it goes into the aggregate."""
+        """Whether the proposal is included in the aggregate."""
         return self.standing is Standing.ACCEPTED
 
 
 @dataclass(frozen=True)
 class VoteView:
-    """``commitment`` is zero again once the scores are revealed."""
+    """A drawn voter's commit and reveal. ``commitment`` is reset to zero by the reveal."""
 
     node: str
     committed: bool
@@ -101,7 +106,7 @@ class VoteView:
 
 @dataclass(frozen=True)
 class AttestationView:
-    """A drawn voter's word on the aggregate, if it gave one."""
+    """A drawn voter's attestation of the aggregate; zeros unless ``attested``."""
 
     node: str
     attested: bool
@@ -111,7 +116,11 @@ class AttestationView:
 
 @dataclass(frozen=True)
 class RoundView:
-    """Proposers and voters are in draw order, votes and attestations follow the voters; the rest ascends."""
+    """The on-chain state of a round.
+
+    ``proposers`` and ``voters`` are in draw order. ``votes`` and ``attestations`` follow ``voters``. All
+    other sequences are sorted by node address.
+    """
 
     phase: Phase
     parent_digest: str
@@ -155,8 +164,18 @@ def calldata(contract: abi.ContractName, function: str, *arguments: object) -> b
 
 
 def decode_result(kind: type[_T], contract: abi.ContractName, function: str, data: bytes) -> _T:
-    """A function's answer as ``kind``: a dataclass, a number, 0x text, or a tuple. Raises InvalidViewError."""
-    what = f"the answer of {contract}.{function}"
+    """Decode a contract function's return data.
+
+    Args:
+        kind: The Python type of the result: a dataclass, ``int``, ``str`` (``0x`` hex) or a tuple.
+        contract: The contract's name.
+        function: The Solidity function's name.
+        data: The return data.
+
+    Raises:
+        InvalidViewError: The data is too large or malformed.
+    """
+    what = f"the return data of {contract}.{function}"
     if len(data) > MAX_VIEW_RESULT_BYTES:
         raise InvalidViewError(f"{what} has more than {MAX_VIEW_RESULT_BYTES} bytes")
     _, _, outputs = _functions(contract)[function]
@@ -170,7 +189,7 @@ def decode_result(kind: type[_T], contract: abi.ContractName, function: str, dat
 
 @cache
 def _functions(contract: abi.ContractName) -> Mapping[str, tuple[bytes, list[str], list[str]]]:
-    """Selector, types of the inputs and of the outputs, by name."""
+    """Return each function's selector, input types and output types, by name."""
     return {
         entry["name"]: (
             keccak(text=format_signature(entry))[:4],

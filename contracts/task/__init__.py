@@ -1,6 +1,6 @@
-"""The task spec: what is fine-tuned, how, and by which rules.
+"""The task spec: which model is fine-tuned, on what data, and how updates are aggregated.
 
-One file for each part of it; ``spec`` puts them together. ``docs/train.md`` says what there is to choose.
+Each section has its own module, and ``spec`` combines them. ``docs/train.md`` describes the options.
 """
 
 from contracts.task.spec import MAX_SPEC_BYTES, TaskSpec

@@ -1,4 +1,4 @@
-"""What is trained on top of the base model: the methods that PEFT resumes exactly, and full fine-tuning."""
+"""Fine-tuning methods: the PEFT methods that resume exactly from a file, and full fine-tuning."""
 
 from typing import Annotated, Literal
 
@@ -13,19 +13,20 @@ TargetModules = (
         Field(min_length=1, max_length=64),
     ]
 )
-"""``all_linear``: every linear layer of a block. Else the ends of modules' names, such as ``q_proj``."""
+"""``all_linear`` for every linear layer of a block, or module name suffixes such as ``q_proj``."""
 
 LayerIndices = (
     Literal["all"]
     | Annotated[tuple[Annotated[int, Field(ge=0, lt=4096)], ...], Field(min_length=1, max_length=4096)]
 )
-"""The model's blocks, counted from 0 at the embedding."""
+"""``all``, or indices of transformer blocks; block 0 follows the embedding."""
 
 
 class Lora(SpecModel):
-    """LoRA (arXiv:2106.09685); ``rslora`` scales by the root of the rank (arXiv:2312.03732).
+    """LoRA (arXiv:2106.09685) and its variants.
 
-    ``dora`` trains the length of the weights' columns apart from their direction (arXiv:2402.09353).
+    ``rslora`` scales by the square root of the rank (arXiv:2312.03732). ``dora`` trains the weights'
+    magnitude separately from their direction (arXiv:2402.09353).
     """
 
     method: Literal["lora", "rslora", "dora"]
@@ -36,28 +37,28 @@ class Lora(SpecModel):
 
 
 class Ia3(SpecModel):
-    """IA³ (arXiv:2205.05638): a factor for each key, value and inner unit of the feed-forward layers."""
+    """IA³ (arXiv:2205.05638): learned scaling vectors for keys, values and feed-forward activations."""
 
     method: Literal["ia3"]
     layers_to_transform: LayerIndices = "all"
 
 
 class PromptTuning(SpecModel):
-    """Prompt tuning (arXiv:2104.08691): learnt embeddings in front of every record."""
+    """Prompt tuning (arXiv:2104.08691): learned embeddings prepended to every example."""
 
     method: Literal["prompt_tuning"]
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
 
 
 class PrefixTuning(SpecModel):
-    """Prefix tuning (arXiv:2101.00190) without its projection: learnt keys and values for every block."""
+    """Prefix tuning (arXiv:2101.00190) without the projection: learned keys and values per block."""
 
     method: Literal["prefix_tuning"]
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
 
 
 class FullFineTuning(SpecModel):
-    """All weights are trained; what travels is their difference to the base model."""
+    """Training of all weights. The adapter is their difference from the base model."""
 
     method: Literal["full"]
 

@@ -1,4 +1,4 @@
-"""The frozen model under the adapter: where it comes from, which bytes it has, how it is computed with."""
+"""The frozen base model: its source, digest and precision."""
 
 from typing import Annotated, Literal
 
@@ -8,14 +8,14 @@ from contracts.digests import Digest
 from contracts.part import SpecModel
 
 Precision = Literal["float32", "bfloat16", "nf4"]
-"""What the weights are held in; ``nf4`` is the 4-bit NormalFloat of QLoRA (arXiv:2305.14314)."""
+"""Storage format of the base weights. ``nf4`` is QLoRA's 4-bit NormalFloat (arXiv:2305.14314)."""
 
-# Not \w: that has the letters of every alphabet, which the hub has not, and takes 150 ms to compile.
+# Avoid \w: it matches Unicode letters, which the Hugging Face Hub rejects, and takes 150 ms to compile.
 _HUB_NAME = r"[A-Za-z0-9][A-Za-z0-9_.\-]{0,95}"
 
 
 class HubSource(SpecModel):
-    """A repository of the Hugging Face hub at one commit."""
+    """A Hugging Face Hub repository, pinned to a commit."""
 
     kind: Literal["hub"]
     name: Annotated[str, StringConstraints(pattern=rf"^{_HUB_NAME}(/{_HUB_NAME})?$")]
@@ -26,7 +26,7 @@ class HubSource(SpecModel):
 
 
 class PackageSource(SpecModel):
-    """A Python package that carries a model, as a folder of transformers or in one GGUF file."""
+    """A Python package that contains a model, as a transformers folder or a GGUF file."""
 
     kind: Literal["package"]
     name: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9._\-]{0,99}$")]
@@ -36,7 +36,7 @@ class PackageSource(SpecModel):
 
 
 class FolderSource(SpecModel):
-    """A folder that every party has of its own; ``name`` is what they call it, and no path."""
+    """A local folder that each party provides itself. ``name`` is an agreed label, not a path."""
 
     kind: Literal["folder"]
     name: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9._\-]{0,99}$")]
@@ -46,14 +46,14 @@ class FolderSource(SpecModel):
 
 
 Source = Annotated[HubSource | PackageSource | FolderSource, Field(discriminator="kind")]
-"""As text, for commands and messages: ``hub:NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``."""
+"""Where a model comes from. As text: ``hub:NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``."""
 
 
 def parse_source(text: str) -> HubSource | PackageSource | FolderSource:
-    """The source that a text names.
+    """Parse ``hub:NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``.
 
     Raises:
-        ValueError: it names none; the message says what is needed.
+        ValueError: ``text`` has none of these forms.
     """
     kind, _, name = text.partition(":")
     try:
@@ -67,16 +67,17 @@ def parse_source(text: str) -> HubSource | PackageSource | FolderSource:
     except ValidationError:
         pass
     raise ValueError(
-        f"{text[:200]!r} is no base model: hub:NAME, hub:NAME@COMMIT with the commit's 40 hex digits, "
-        "package:NAME or folder:NAME is needed"
+        f"{text[:200]!r} is not a valid base model: use hub:NAME, hub:NAME@COMMIT (40 hex digits), "
+        "package:NAME or folder:NAME"
     )
 
 
 class BaseModelSpec(SpecModel):
-    """The base model.
+    """The base model of a task.
 
-    ``digest`` covers all that decides what it computes: weights, configuration, tokenizer and chat template
-    (``tier_local.training.model_files``). A network with another model finds out before it trains.
+    ``digest`` covers everything that affects the model's output: weights, configuration, tokenizer and chat
+    template (see ``tier_local.training.model_files``). A network with different files detects that before
+    training.
     """
 
     source: Source

@@ -1,4 +1,4 @@
-"""How a hospital's record becomes a question to the model, and what counts as its answer."""
+"""The data section of a task spec: how records become prompts and completions."""
 
 from typing import Annotated, Literal
 
@@ -10,16 +10,16 @@ ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 
 
 class _Data(SpecModel):
-    """What every kind of data has.
+    """Options shared by all data kinds.
 
-    ``template``: ``model`` puts the record into the base model's own chat template; ``plain`` puts its texts
-    one after the other, for base models that were never taught to chat. ``system`` goes before every record
-    that has no system message of its own.
-
-    ``too_long``: a record with more than ``max_tokens`` is left out (``skip``), or its end is cut off: of a
-    question for ``choices``, of an answer for ``chat`` (``cut``).
-
-    A stratum with fewer records in the whole network than ``min_stratum_records`` does not count.
+    Attributes:
+        template: ``model`` applies the base model's chat template. ``plain`` concatenates the texts, for
+            models that are not instruction-tuned.
+        system: System message for records that do not have their own.
+        max_tokens: Maximum length of an example.
+        too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
+            of the completion (``chat``).
+        min_stratum_records: A stratum with fewer records in the whole network is ignored.
     """
 
     template: Literal["model", "plain"] = "model"
@@ -30,10 +30,10 @@ class _Data(SpecModel):
 
 
 class ChatData(_Data):
-    """Conversations that end with an answer of any length.
+    """Conversations that end with a free-form completion.
 
-    A record's loss is the mean over its answers' tokens, in nats. With ``strata`` every record says in
-    which one it is; strata weigh the same. Without, all records are one stratum.
+    A record's loss is the mean over its completion tokens, in nats. If ``strata`` is set, every record names
+    its stratum and all strata have equal weight. Otherwise all records form one stratum.
     """
 
     kind: Literal["chat"]
@@ -41,10 +41,11 @@ class ChatData(_Data):
 
 
 class ChoicesData(_Data):
-    """Questions with one of a few answers, which are told apart by their log-probabilities.
+    """Classification: the model picks one of a fixed set of labels by log-probability.
 
-    A record's loss is the cross-entropy over the labels, in nats. Its stratum is its label. ``label_words`` has
-    the words by which the model is to answer where a label is not such a word itself.
+    A record's loss is the cross-entropy over the labels, in nats, and its stratum is its label.
+    ``label_words`` maps a label to the completion that represents it (a verbalizer); by default that is the
+    label itself.
     """
 
     kind: Literal["choices"]
@@ -54,7 +55,7 @@ class ChoicesData(_Data):
 
     @property
     def completions(self) -> tuple[str, ...]:
-        """The words that the model answers with, in the order of the labels."""
+        """The completion for each label, in the order of ``labels``."""
         label_words = self.label_words or {}
         return tuple(label_words.get(label, label) for label in self.labels)
 
@@ -62,14 +63,14 @@ class ChoicesData(_Data):
     @classmethod
     def _check_placeholder(cls, prompt: str) -> str:
         if prompt.count("{text}") != 1:
-            raise ValueError("the prompt holds {text} exactly once")
+            raise ValueError("the prompt must contain {text} exactly once")
         return prompt
 
     @field_validator("labels")
     @classmethod
     def _check_unique(cls, labels: tuple[str, ...]) -> tuple[str, ...]:
         if len(set(labels)) != len(labels):
-            raise ValueError("each label appears once")
+            raise ValueError("labels must be unique")
         return labels
 
     @field_validator("label_words")
@@ -80,9 +81,9 @@ class ChoicesData(_Data):
         if label_words is None or (labels := info.data.get("labels")) is None:
             return label_words
         if unknown := sorted(label_words.keys() - set(labels)):
-            raise ValueError(f"label_words has {unknown[0]!r}, which is no label")
+            raise ValueError(f"label_words has {unknown[0]!r}, which is not in labels")
         if len({label_words.get(label, label) for label in labels}) != len(labels):
-            raise ValueError("two labels are shown by the same words")
+            raise ValueError("label_words gives two labels the same completion")
         return label_words
 
 
@@ -90,5 +91,5 @@ Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]
 
 
 def get_strata(data: ChatData | ChoicesData) -> tuple[str, ...]:
-    """The names of the strata, in the order in which their figures travel."""
+    """Return the stratum names, in the order in which per-stratum metrics are reported."""
     return data.labels if isinstance(data, ChoicesData) else data.strata or ("all",)

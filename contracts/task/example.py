@@ -1,4 +1,4 @@
-"""A made-up record that shows people what a task is about; no model is trained on it."""
+"""A synthetic sample record that illustrates a task. It is never trained on."""
 
 from typing import Annotated
 
@@ -11,16 +11,19 @@ _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 
 
 class ExampleRecord(SpecModel):
-    """A record's text or question, and its answer: for choices a label. All networks read it."""
+    """A sample input and its completion (a label, for ``choices``). Visible to all networks."""
 
     text: _Text
     completion: _Text
 
 
 def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[tuple[str, bool]]:
-    """The record's texts in the trainer's order, each with whether it is learnt.
+    """Split the sample into the text segments that the trainer would see.
 
-    What the base model's chat template puts around them is left out: only its tokenizer knows that.
+    The chat template's markup is omitted, because it needs the tokenizer.
+
+    Returns:
+        ``(text, is_in_loss)`` pairs in order: the system message if any, the prompt, the completion.
     """
     prompt, completion = example.text, example.completion
     if isinstance(data, ChoicesData):

@@ -1,9 +1,8 @@
-"""What a round starts from and leaves behind: an adapter and, with an outer optimiser, its momentum.
+"""Parents: the adapter that a round starts from, plus the outer optimiser's momentum if any.
 
-Both are in one canonical file, so that the round's digest covers both and whoever holds a parent can
-compute the next one. The momentum of tensor ``x`` is ``outer_momentum.x``, in float32. The first parent
-of a task carries none, which means zeros. Proposals never carry any: what is trained and measured is the
-adapter.
+Both are stored in one canonical file, so the round's digest covers both, and anyone with a parent can compute
+the next one. The momentum of tensor ``x`` is ``outer_momentum.x``, in float32. The initial adapter has no
+momentum, which stands for zeros. Proposals never contain momentum: only the adapter is trained and evaluated.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,7 +21,14 @@ from contracts.task import TaskSpec
 
 @dataclass(frozen=True)
 class Parent:
-    """A parent's artifact and what is in it; ``momentum`` has the adapter's names, or is None."""
+    """A parent file and its tensors.
+
+    Attributes:
+        digest: SHA-256 of ``data``.
+        data: The canonical file.
+        adapter: The adapter's tensors.
+        momentum: The outer optimiser's state, under the same names as ``adapter``, or None.
+    """
 
     digest: str
     data: Buffer
@@ -31,17 +37,33 @@ class Parent:
 
 
 def read_parent(spec: TaskSpec, digest: str, data: Buffer) -> Parent:
-    """The parent with ``digest`` from its artifact's bytes.
+    """Parse and validate a parent file.
+
+    With an outer optimiser, every parent except the initial adapter must contain momentum. Without one, none
+    may.
+
+    Args:
+        spec: The task.
+        digest: The expected SHA-256 of ``data``.
+        data: The file's contents.
 
     Raises:
-        InvalidAdapterError: the bytes have another digest, or are not a parent of the task: with an outer
-            optimiser, every one but the first has momentum, and no other ever has.
+        InvalidAdapterError: The digest differs, or the file is not a valid parent of this task.
     """
     return _parent(digest, data, _manifest(spec, digest).decode(data, digest=digest))
 
 
 def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
-    """The same from a file that is known to have the digest; its tensors stay there. Errors as above."""
+    """Memory-map and validate a parent file whose digest has already been verified.
+
+    Args:
+        spec: The task.
+        digest: The file's SHA-256. It is not checked again.
+        path: The file.
+
+    Raises:
+        InvalidAdapterError: The file is not a valid parent of this task.
+    """
     tensors = FileTensors(_manifest(spec, digest), path)
     names = [tensor.name for tensor in spec.manifest.tensors]
     momentum = tensors.subset(names, MOMENTUM_PREFIX) if len(tensors) > len(names) else None
@@ -49,11 +71,16 @@ def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
 
 
 def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Parent:
-    """What a round makes of its accepted contributions: the task's rule, then its outer optimiser.
+    """Compute the next parent: apply the aggregation rule, then the outer optimiser.
+
+    Args:
+        spec: The task, which names the rule and the optimiser.
+        parent: The parent that the round started from.
+        contributions: The round's accepted proposals.
 
     Raises:
-        ValueError: there is no contribution.
-        InvalidAdapterError: the result is not finite.
+        ValueError: ``contributions`` is empty.
+        InvalidAdapterError: The result is not finite.
     """
     tensors = dict(next_tensors(spec, parent, contributions))
     data = spec.parent_manifest.encode(tensors)
@@ -63,7 +90,13 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
 def next_tensors(
     spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]
 ) -> Iterator[NamedTensor]:
-    """The tensors of ``next_parent``'s file one after the other, in no order. Errors as there."""
+    """Yield the tensors of ``next_parent`` one at a time, in unspecified order, to save memory.
+
+    Args:
+        spec: The task, which names the rule and the optimiser.
+        parent: The parent that the round started from.
+        contributions: The round's accepted proposals.
+    """
     optimiser = spec.outer_optimiser
     for name, tensor in iter_aggregate(spec.aggregation, contributions, parent=parent.adapter):
         if isinstance(optimiser, NoOuterOptimiser):
@@ -77,10 +110,10 @@ def next_tensors(
 
 
 def extract_adapter(spec: TaskSpec, data: Buffer) -> Tensors:
-    """The adapter in an artifact of the task, be it a proposal or a parent with momentum.
+    """Return the adapter tensors of a proposal or parent file, without any momentum.
 
     Raises:
-        InvalidAdapterError: it is neither.
+        InvalidAdapterError: ``data`` is neither a proposal nor a parent of this task.
     """
     has_momentum = len(data) == spec.parent_manifest.file_bytes
     manifest = spec.parent_manifest if has_momentum else spec.manifest

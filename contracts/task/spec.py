@@ -1,9 +1,8 @@
-"""The whole spec as one document: canonical JSON → digest.
+"""The complete task spec, its canonical JSON and its digest.
 
-A spec is JSON under RFC 8785 (JSON Canonicalization Scheme); its digest is the SHA-256 of those bytes
-and goes on chain. It is of what was written and of nothing else: a field that a later version adds is in
-no digest of a spec that does not name it. Money, deadlines and quorums are not here: they are the chain's
-(``Terms``).
+The digest is the SHA-256 of the spec's canonical JSON (RFC 8785) and is recorded on chain. It covers only
+fields that were set explicitly, so adding an optional field in a later version changes no existing digest.
+Payments, deadlines and quorums are not in the spec but in the on-chain ``Terms``.
 """
 
 from pathlib import PurePosixPath
@@ -29,12 +28,12 @@ MAX_SPEC_BYTES = 1 << 20
 
 
 class TaskSpec(SpecModel):
-    """Everything a node needs to know to train and to score; read with ``TaskSpec.parse``."""
+    """Everything a node needs to train and score a task. Load one with ``TaskSpec.parse``."""
 
     schema_version: Literal["collegium.task/2"] = Field(alias="schema")
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
-    """What the model is good for, in one sentence on one line."""
+    """A one-line description of what the model is for."""
     base_model: BaseModelSpec
     adapter: Adapter
     manifest: Manifest
@@ -52,14 +51,14 @@ class TaskSpec(SpecModel):
     ) -> ExampleRecord | None:
         data = info.data.get("data")
         if example is not None and isinstance(data, ChoicesData) and example.completion not in data.labels:
-            raise ValueError("the answer is none of the labels")
+            raise ValueError("the example's completion must be one of the labels")
         return example
 
     @model_validator(mode="after")
     def _check_parent_manifest(self) -> Self:
         reserved = [t.name for t in self.manifest.tensors if t.name.startswith(MOMENTUM_PREFIX)]
         if reserved:
-            raise ValueError(f"tensor names that begin with {MOMENTUM_PREFIX} are the outer optimiser's")
+            raise ValueError(f"the tensor name prefix {MOMENTUM_PREFIX} is reserved for the outer optimiser")
         _ = self.parent_manifest
         return self
 
@@ -77,27 +76,30 @@ class TaskSpec(SpecModel):
             return self
         if self.adapter.method not in ("lora", "rslora"):
             raise ValueError(
-                "the space updates is for lora and rslora, whose updates are products of two factors, "
-                f'and not for {self.adapter.method}: write "factors" there'
+                "aggregation space 'updates' supports only lora and rslora, "
+                f'not {self.adapter.method}: set aggregation.space to "factors"'
             )
         if not isinstance(self.outer_optimiser, NoOuterOptimiser):
-            raise ValueError("the space updates goes with no outer optimiser: each fold chooses factors anew")
+            raise ValueError(
+                "aggregation space 'updates' allows no outer optimiser: factors are refitted every round"
+            )
         validate_lora_shapes({tensor.name: tensor.shape for tensor in self.manifest.tensors})
         return self
 
     @property
     def parent_manifest(self) -> Manifest:
-        """The tensors of every parent but the first: the adapter's, and the outer optimiser's if any."""
+        """The manifest of every parent after the initial adapter, including any momentum tensors."""
         if isinstance(self.outer_optimiser, NoOuterOptimiser):
             return self.manifest
         return self.manifest.with_momentum()
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
-        """The spec in ``data`` (JSON).
+        """Parse and validate a spec from JSON.
 
         Raises:
-            InvalidTaskSpecError: too large, not JSON, or not the schema; the message names the field.
+            InvalidTaskSpecError: ``data`` is too large, is not JSON or violates the schema. The message names
+                the field.
         """
         if len(data) > MAX_SPEC_BYTES:
             raise InvalidTaskSpecError(
@@ -111,7 +113,7 @@ class TaskSpec(SpecModel):
             raise InvalidTaskSpecError(sanitize_excerpt(f"{where}: {first['msg']}")) from error
 
     def canonical_bytes(self) -> bytes:
-        """What was written, as RFC 8785 canonical JSON."""
+        """Serialize the explicitly set fields as canonical JSON (RFC 8785)."""
         return rfc8785.dumps(self.model_dump(mode="json", by_alias=True, exclude_unset=True))
 
     @property

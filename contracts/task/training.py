@@ -1,4 +1,4 @@
-"""How each hospital trains in one round, and what its learning rate does over all of them."""
+"""The training section of a task spec: local optimiser settings and the learning rate schedule."""
 
 from typing import Annotated, Literal, Self
 
@@ -12,9 +12,9 @@ BUILTIN_TRAINER = "builtin"
 
 
 class Schedule(SpecModel):
-    """The learning rate over the whole task: from 0 up in ``warmup_steps``, then by ``shape``.
+    """Learning rate schedule over the whole task: warmup from 0 over ``warmup_steps``, then ``shape``.
 
-    ``cosine`` and ``linear`` come down to a tenth of the rate in ``rounds`` rounds, and stay there.
+    ``cosine`` and ``linear`` decay to 10% of the learning rate over ``rounds`` rounds and stay there.
     """
 
     warmup_steps: Annotated[int, Field(ge=0, le=100_000)] = 0
@@ -24,17 +24,16 @@ class Schedule(SpecModel):
     @model_validator(mode="after")
     def _check_rounds(self) -> Self:
         if (self.rounds is None) != (self.shape == "constant"):
-            raise ValueError("the shapes cosine and linear need rounds, and constant has none")
+            raise ValueError("set rounds for the shapes cosine and linear, and omit it for constant")
         return self
 
 
 class Training(SpecModel):
-    """AdamW (arXiv:1711.05101), from the parent's values and without a memory of earlier rounds.
+    """Local training with AdamW (arXiv:1711.05101). Each round starts with fresh optimiser state.
 
-    ``trainer`` is ``builtin`` or the name of training code that the hospitals have installed
-    (``tier_local.training.trainers``). ``micro_batch_size`` of a batch are computed at a time, and
-    ``gradient_checkpointing`` computes blocks a second time instead of keeping what they gave: both save memory and
-    change no result but by rounding.
+    ``trainer`` is ``builtin`` or the name of a trainer that the hospitals have installed (see
+    ``tier_local.training.trainers``). ``micro_batch_size`` (gradient accumulation) and
+    ``gradient_checkpointing`` save memory and affect the result only through rounding.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
