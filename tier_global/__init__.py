@@ -1,1 +1,1 @@
-"""The outer data plane: nodes and the coordinator of a round, on Flower."""
+"""The outer tier: nodes and the round coordinator, connected through Flower."""

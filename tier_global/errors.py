@@ -1,18 +1,18 @@
-"""The errors of the outer data plane, a shallow tree."""
+"""Exceptions of the outer tier."""
 
 from collections.abc import Collection
 
 
 class TierGlobalError(Exception):
-    """Something in the outer data plane went wrong; the message is one sentence for a person."""
+    """Base class of the outer tier's errors; the message is one sentence for the operator."""
 
 
 class SetupError(TierGlobalError):
-    """A file or a setting that a process needs is missing or wrong."""
+    """A required file or setting is missing or invalid."""
 
 
 class UnsafeKeyFileError(SetupError):
-    """A key file can be read by others than its owner, or does not hold a key."""
+    """A key file is missing, readable by other users, or does not contain a key."""
 
 
 class UnsupportedFlowerVersionError(SetupError):
@@ -20,7 +20,12 @@ class UnsupportedFlowerVersionError(SetupError):
 
 
 class BundleRefusedError(TierGlobalError):
-    """A run came with an app bundle that is not allowed here; ``digest`` is its SHA-256."""
+    """A Flower run uses an app bundle that is not on the allow list.
+
+    Args:
+        digest: SHA-256 of the refused bundle.
+        allowed: Digests of the allowed bundles.
+    """
 
     def __init__(self, digest: str, allowed: Collection[str]) -> None:
         super().__init__(f"a bundle came with SHA-256 {digest}; allowed here: {', '.join(allowed)}")
@@ -28,17 +33,19 @@ class BundleRefusedError(TierGlobalError):
 
 
 class MalformedMessageError(TierGlobalError):
-    """A Flower message does not hold a request or reply of the protocol."""
+    """A Flower message does not contain a valid request or reply."""
 
 
 class ChainUnavailableError(TierGlobalError):
-    """The chain could not be asked, or gave an answer that cannot be read; trying again may help."""
+    """The RPC endpoint is unreachable or returned an invalid response; a retry may succeed."""
 
 
 class InnerJobError(TierGlobalError):
-    """The network's inner job ended without a usable result.
+    """The network's NVFlare job ended without a usable result.
 
-    ``code`` and message are for the hub too; ``detail``, the inner tier's own sentence, is for the operator.
+    Args:
+        reason: A message that is safe to send to the hub, together with ``code``.
+        detail: The inner tier's own error message, for the node's operator only.
     """
 
     code = "inner_failed"
@@ -49,13 +56,13 @@ class InnerJobError(TierGlobalError):
 
 
 class InnerJobTimeoutError(InnerJobError):
-    """The network's inner job did not end before its deadline."""
+    """The network's NVFlare job did not finish before its deadline."""
 
     code = "too_late"
 
 
 class InnerJobRefusedError(InnerJobError):
-    """A hospital's policy forbids the work by a rule."""
+    """A rule in a hospital's policy forbids the job."""
 
     code = "policy_refused"
 
@@ -64,10 +71,11 @@ class InnerJobRefusedError(InnerJobError):
 
 
 class NodeRefusalError(TierGlobalError):
-    """A node will not do what it was asked.
+    """A node declines a request.
 
-    ``code`` is machine-readable, and the message is fit for the eyes of the hub: no path, no figure of a
-    hospital.
+    Args:
+        code: Machine-readable cause, such as ``wrong_phase``.
+        reason: A message that is sent to the hub, so it must contain no paths and no hospital data.
     """
 
     def __init__(self, code: str, reason: str) -> None:
@@ -76,4 +84,4 @@ class NodeRefusalError(TierGlobalError):
 
 
 class RoundOverdueError(TierGlobalError):
-    """The round's phase is past its deadline, and nobody moves the round on."""
+    """A phase is long past its deadline and nobody has advanced the round on chain."""

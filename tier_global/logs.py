@@ -1,4 +1,4 @@
-"""Where the node and the coordinator say what they do: lines on stdout, which Flower passes on."""
+"""Logging for nodes and coordinators: sanitized lines on stdout, which Flower forwards."""
 
 import logging
 import sys
@@ -8,7 +8,7 @@ from contracts.sanitize import sanitize_line, truncate_middle
 
 
 def configure_logging() -> None:
-    """Print our own log. Flower's logger and those of the libraries keep their own settings."""
+    """Send the ``collegium`` logger to stdout at level INFO, leaving other loggers unchanged."""
     logger = logging.getLogger("collegium")
     if not logger.handlers:
         handler = logging.StreamHandler(sys.stdout)
@@ -19,10 +19,13 @@ def configure_logging() -> None:
 
 
 class SanitizingFormatter(logging.Formatter):
-    """Entries of a bounded length. Nobody's words begin a line: tracebacks are indented."""
+    """Formatter that truncates entries and prevents log injection.
+
+    Control characters are replaced and tracebacks are indented, so untrusted text cannot start a line.
+    """
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802
-        """The entry's first line."""
+        """Format the entry's first line, truncated and without control characters."""
         record.message = sanitize_line(truncate_middle(record.message))
         return super().formatMessage(record)
 
@@ -30,6 +33,6 @@ class SanitizingFormatter(logging.Formatter):
         self,
         ei: tuple[type[BaseException], BaseException, TracebackType | None] | tuple[None, None, None],
     ) -> str:
-        """The lines of a traceback, with the exception's own words at its end."""
+        """Format a traceback, truncated and with every line indented."""
         lines = truncate_middle(super().formatException(ei)).splitlines()
         return "\n".join(f"  {sanitize_line(line)}" for line in lines)

@@ -1,1 +1,4 @@
-"""The coordinator of a round: it asks the nodes and relays their answers. Free of Flower."""
+"""The round coordinator, which sends requests to nodes and relays their replies to the hub.
+
+This package does not import Flower.
+"""

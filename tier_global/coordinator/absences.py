@@ -1,6 +1,6 @@
-"""Tells the hub what keeps the nodes that have not answered, for the people who ask about them.
+"""Reports to the hub why nodes have not replied yet, so that operators can see the cause.
 
-Nothing here may cost a round: what the hub does not take is tried again, or dropped with the phase.
+Reporting never fails a round: a rejected report is retried, or dropped when the phase ends.
 """
 
 import logging
@@ -14,13 +14,13 @@ from contracts.protocol.phase import Phase
 from tier_global.rounds.hub_client import Hub, NodeAbsence
 
 REPORT_INTERVAL_S = 15.0
-"""So long a phase may last, and so long one look at it counts, before the hub is told."""
+"""Delay before the first report of a phase, and minimum time between reports."""
 
 log = logging.getLogger("collegium.coordinator")
 
 
 class AbsenceReporter:
-    """What keeps the nodes in the present phase of a round."""
+    """Tracks and reports why nodes are absent in the current phase of a round."""
 
     def __init__(self, hub: Hub, clock: Clock) -> None:
         self._hub = hub
@@ -32,21 +32,32 @@ class AbsenceReporter:
         self._next_report_s = 0.0
 
     def record(self, node: str, phase: Phase, reason: AbsenceReason) -> None:
-        """A node said, or showed, why it cannot answer in a phase."""
+        """Remember why a node cannot reply.
+
+        Args:
+            node: The node's address.
+            phase: The phase that the reason applies to.
+            reason: The cause, as stated by the node or observed by the coordinator.
+        """
         self._reasons[node, phase] = reason
 
     def report(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
-        """Tell the hub what is new of those who have handed nothing in, now and then."""
+        """Send the hub the reasons of all nodes that the round waits for, if due and changed.
+
+        Args:
+            view: The round's current state.
+            is_connected: Returns whether the node with a given address is connected.
+        """
         now_unix_s, now_s = self._clock.now_unix_s(), self._clock.monotonic_s()
         if view.phase is not self._phase:
             self._phase, self._since_unix_s, self._reported = view.phase, {}, {}
-            # A short phase is looked at before it is over.
+            # Report a short phase before it ends.
             left_s = max(0.0, view.deadline_unix_s - now_unix_s)
             self._next_report_s = now_s + min(REPORT_INTERVAL_S, left_s / 2)
         found = {node: self._reason(node, view.phase, is_connected(node)) for node in view.waiting_for}
         for node, reason in found.items():
             self._since_unix_s.setdefault((node, reason), int(now_unix_s))
-        # Who has answered meanwhile needs no word: the chain says so.
+        # A node that has replied since needs no update: the hub sees that on chain.
         if now_s < self._next_report_s or found.items() <= self._reported.items():
             return
         self._next_report_s = now_s + REPORT_INTERVAL_S

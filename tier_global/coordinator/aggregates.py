@@ -1,4 +1,4 @@
-"""Sees to it that the hub's store has what a round starts from, and what it ends with."""
+"""Keeps a round's parent adapter and its aggregate available in the hub's artifact store."""
 
 import logging
 from pathlib import Path
@@ -19,27 +19,36 @@ log = logging.getLogger("collegium.coordinator")
 
 
 class AggregatePublisher:
-    """Of one round; the adapters that they are made of lie in ``folder`` meanwhile."""
+    """Computes one round's aggregate and uploads it to the hub.
+
+    Args:
+        hub: Client of the hub's API.
+        folder: Scratch folder for downloaded adapters.
+        clock: Time source for the retry backoff.
+    """
 
     def __init__(self, hub: Hub, folder: Path, clock: Clock) -> None:
         self._hub = hub
         self._failures = Backoff[None](clock)
         self._files = RoundFiles(folder, hub)
         self._parent_digest = ""
-        """The parent that was seen to."""
+        """The parent whose presence in the store has been checked."""
         self._aggregated_proposals: list[ProposalResponse] = []
-        """What the round's aggregate was made of; a reorganisation may bring others."""
+        """The proposals in the current aggregate; a chain reorganisation may change them."""
         self._unstored: list[str] = []
 
     def recheck_parent(self) -> None:
-        """Look again whether the store has the parent: it may have been restored from a backup."""
+        """Make the next ``store`` check for the parent again; the hub may have restored a backup."""
         self._parent_digest = ""
 
     def store(self, view: RoundResponse) -> bool:
-        """Store the round's aggregate once it is tallied, and a parent that the store lacks; each once.
+        """Upload the aggregate once the round is tallied, and rebuild the parent if the hub lacks it.
 
-        Raises nothing: a store that takes nothing now must keep nobody from answering. Returns whether
-        nothing is left to try; else a call after a pause tries again.
+        Each file is uploaded once. Errors are logged, not raised, so that an unavailable store does not keep
+        nodes from replying.
+
+        Returns:
+            True if nothing is left to do, False if a later call should retry.
         """
         if not self._failures.is_ready(None):
             return False
@@ -67,7 +76,7 @@ class AggregatePublisher:
         return True
 
     def _ensure_parent(self, view: RoundResponse) -> None:
-        """Rebuild the parent from the last final round, if the store lacks it."""
+        """Rebuild the parent from the last final round if the store lacks it."""
         if view.parent_digest in self._unstored or self._hub.has_artifact(view.parent_digest):
             return
         earlier = (self._hub.round(view.task, number) for number in range(view.round - 1, 0, -1))

@@ -1,17 +1,16 @@
-"""The coordinator of one round: looks at the round, asks the nodes for what is missing, relays what is good.
+"""The coordinator's main loop: poll the round, request what is missing, relay valid replies.
 
-It keeps nothing that matters. Every tick starts from the round as the orchestrator shows it, so that a
-coordinator that is started again for the same round asks only for what is still missing; nodes answer again
-from their records. A node that refuses, fails or answers with something bad is logged, and the round goes
-on without it.
+The coordinator holds no essential state. Every tick starts from the round as the hub reports it, so a
+restarted coordinator requests only what is still missing, and nodes repeat their stored replies. If a node
+refuses, fails or sends an invalid reply, that is logged and the round continues without it.
 
-Requests go out ahead of their phase where a node would otherwise be asked too late: a voter gets "reveal"
-and "attest" right behind "commit", holds them until the chain is there, and so answers at once. Their
-answers are kept here until the orchestrator's own view of the chain has come as far.
+Some requests are sent before their phase begins. A voter receives "reveal" and "attest" right after "commit",
+holds them until the chain reaches that phase, and then replies at once. Such replies wait here until the hub
+has indexed the same phase.
 
-The hub opens seals by itself. Only one that stays shut for a while is opened from here.
+The hub normally opens sealed proposals itself. The coordinator steps in only after a grace period.
 
-Free of Flower types: nodes are behind ``Mailbox``, the orchestrator behind ``Hub``, time behind ``Clock``.
+Nodes are reached through ``Mailbox``, the hub through ``Hub`` and time through ``Clock``.
 """
 
 import logging
@@ -53,14 +52,16 @@ from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 TICK_S = 0.25
 HUB_TIMEOUT_S = 120.0
-"""How long the orchestrator may be away before the coordinator gives up, and until the phase's deadline at
-least; the worker starts another one."""
+"""Hub downtime after which the coordinator exits, but never before the phase's deadline.
+
+The worker then starts a new coordinator.
+"""
 STALL_TIMEOUT_S = 300.0
-"""How long a round may wait for its draw, or stay past a deadline, until somebody moves it on."""
+"""How long a round may wait for its draw, or stay past a deadline, before the coordinator exits."""
 REQUEST_INTERVAL_S = 2.0
-"""The same question is not put to the same node more often than this."""
+"""Minimum time between two identical requests to one node."""
 OPENING_GRACE_S = 15.0
-"""How long the hub has to open a seal by itself, and a quarter of the phase at most."""
+"""Time for the hub to open a seal itself, capped at a quarter of the phase."""
 _RETRY_NOW_CODES = ("too_early", "busy")
 _TRANSIENT_CODES = (
     "chain_unavailable",
@@ -71,11 +72,11 @@ _TRANSIENT_CODES = (
     "inner_failed",
     "policy_refused",
 )
-"""What may be over at the next question: a hospital may permit then what it refuses now."""
+"""Refusals that a retry may overcome; even a hospital's policy can change in the meantime."""
 _STALE_CHAIN_CODES = ("wrong_phase", "wrong_context", "no_task")
-"""What a node says, or its signer, whose endpoint has not seen yet what the hub has."""
+"""Refusals of a node or signer whose RPC endpoint is behind the hub's."""
 _WRONG_NODE_CODES = ("not_drawn", "not_approved", "not_sealed", "not_committed")
-"""What a node says that was taken for another one."""
+"""Refusals of a node that received a request meant for another node."""
 _REQUEST_TYPES: dict[Stage, type[WorkRequest]] = {
     Stage.TRAIN: TrainRequest,
     Stage.OPEN: OpenRequest,
@@ -88,7 +89,7 @@ log = logging.getLogger("collegium.coordinator")
 
 @dataclass(frozen=True)
 class _PendingRequest:
-    """A request that waits for its answer."""
+    """A request that has no reply yet."""
 
     node: str
     stage: Stage
@@ -97,7 +98,20 @@ class _PendingRequest:
 
 
 class Coordinator:
-    """Conducts one round, from wherever it stands to its end."""
+    """Drives one round from its current phase until it closes.
+
+    Args:
+        task: The task's number.
+        round_number: The round's number within the task.
+        hub: Client of the hub's API.
+        mailbox: Transport to the nodes.
+        domain: EIP-712 domain of the Rounds contract, for checking signatures.
+        clock: Time source.
+        journal: Receives timing and traffic of each request.
+        node_id_cache: Remembers which connection belongs to which node between rounds.
+        folder: Scratch folder for adapters.
+        registered_only: Accept a connection only as the node that its Flower key is registered for.
+    """
 
     def __init__(
         self,
@@ -142,15 +156,15 @@ class Coordinator:
         self._deadline_unix_s = 0
         self._grace_deadline_s = 0.0
         self._state: tuple[Phase, str | None] | None = None
-        """Phase and context at the last look."""
+        """Phase and context at the previous tick."""
 
     def run(self) -> Phase:
-        """Conduct the round until it is closed; the phase in which it ended.
+        """Coordinate the round until it closes, and return its last phase.
 
         Raises:
-            RoundOverdueError: a phase is past its deadline and nobody moves the round on.
-            HubUnavailableError: the orchestrator was away for too long.
-            HubRejectedError: the orchestrator does not know the round, or does not let this coordinator read it.
+            RoundOverdueError: A phase is long past its deadline and nobody advances the round.
+            HubUnavailable: The hub was unreachable for too long.
+            HubRefused: The hub does not know the round or denies access to it.
         """
         seen_s = in_time_s = entered_s = self._clock.monotonic_s()
         phase: Phase | None = None
@@ -164,10 +178,10 @@ class Coordinator:
                     phase, entered_s = view.phase, now_s
                     self._grace_deadline_s = now_s + min(OPENING_GRACE_S, self._left_s() / 4)
                     log.info("round %d of task %d is in phase %s", self._round, self._task, phase.label)
-                # Before attestations are handed in: they may end the round, and this process with it.
+                # Store before submitting attestations, which may end the round and this process.
                 is_stored = self._aggregates.store(view)
                 if view.phase.closed:
-                    # After a task's last round no other coordinator comes who would store its aggregate.
+                    # After a task's last round, no later coordinator would store the aggregate.
                     if is_stored or view.phase is not Phase.FINAL or now_s - entered_s > HUB_TIMEOUT_S:
                         return view.phase
                     self._clock.sleep(TICK_S)
@@ -186,7 +200,7 @@ class Coordinator:
             self._clock.sleep(TICK_S)
 
     def _detect_reorganisation(self, view: RoundResponse) -> None:
-        """Ask everybody anew when the chain has left the state that the last answers were for."""
+        """Start over with all nodes if the chain has left the state that their replies were for."""
         before, self._state = self._state, (view.phase, view.context)
         if before is not None and (
             view.phase < before[0] or (view.phase == before[0] and view.context != before[1])
@@ -209,10 +223,10 @@ class Coordinator:
             self._send_requests(stage, nodes)
         self._absences.report(view, self._roster.is_connected)
 
-    # Asking
+    # Requests
 
     def _missing(self, view: RoundResponse) -> Iterable[tuple[Stage, Sequence[str]]]:
-        """Which stages to ask of whom, in the order in which a node is to read them."""
+        """Yield each stage to request and its nodes, in the order in which nodes must process them."""
         match view.phase:
             case Phase.TRAINING:
                 yield Stage.TRAIN, view.waiting_for
@@ -222,7 +236,7 @@ class Coordinator:
                 eligible = [node for node in view.voters if not self._has_given_up(node, Stage.COMMIT)]
                 first_time = [node for node in eligible if (node, Stage.ATTEST) not in self._last_sent_s]
                 yield Stage.COMMIT, [node for node in eligible if node in view.waiting_for]
-                # A node holds a question that comes early, and is deaf to the next "commit" meanwhile.
+                # A node that holds an early request cannot process a repeated "commit" meanwhile.
                 yield (
                     Stage.REVEAL,
                     [
@@ -281,7 +295,7 @@ class Coordinator:
             self._grants[node] = self._hub.grant(self._task, self._round, node)
         return _REQUEST_TYPES[stage](task=self._task, round=self._round, grant=self._grants[node])
 
-    # Answers
+    # Replies
 
     def _handle_delivery(self, delivery: Delivery) -> None:
         if self._roster.owns(delivery.message_id):
@@ -314,12 +328,12 @@ class Coordinator:
         if code in _RETRY_NOW_CODES:
             return
         if code == "hub_unavailable":
-            # Its grant may have ended, or be one that a restored hub does not know.
+            # The node's grant may have expired, or be unknown to a hub restored from a backup.
             self._grants.pop(node, None)
             self._aggregates.recheck_parent()
         self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.from_code(code))
-        # A node that is itself, and says that it is not the one, sees an older chain than we do.
-        # Work that was not done in time ends when little is left; before, only a clock can be wrong.
+        # If a verified node denies its role, its view of the chain is behind ours. "too_late" is final only
+        # near the deadline; earlier it indicates a wrong clock.
         is_early = code == "too_late" and self._left_s() > DELIVERY_MARGIN_S
         is_transient = code in _TRANSIENT_CODES or code in _STALE_CHAIN_CODES or is_early
         if is_transient or (code in _WRONG_NODE_CODES and not self._roster.drop_unverified(node)):
@@ -328,14 +342,14 @@ class Coordinator:
             self._given_up.add(key)
 
     def _back_off(self, key: tuple[str, Stage]) -> None:
-        """Wait before the next question, and never so long that the phase's end comes first."""
+        """Delay the next request, by at most a quarter of the phase's remaining time."""
         self._failures.record_failure(key, max_s=max(REQUEST_INTERVAL_S, self._left_s() / 4))
 
     def _left_s(self) -> float:
         return self._deadline_unix_s - self._clock.now_unix_s()
 
     def _forget_older_connections(self, node: str) -> None:
-        """A node that comes back under a new connection will never answer under the old one."""
+        """Drop requests pending on a reconnected node's old connections; they will get no reply."""
         log.info("identify: %s is connected", node)
         connection = self._roster.get_connection(node)
         self._waiting = {

@@ -1,4 +1,4 @@
-"""What the coordinator writes down about time and bytes: one JSON line for each answered request."""
+"""The coordinator's journal of timing and traffic: one JSON line per completed request."""
 
 import json
 import logging
@@ -11,7 +11,11 @@ log = logging.getLogger("collegium.coordinator")
 
 @dataclass(frozen=True)
 class JournalEntry:
-    """One request and its answer: ``seconds`` from asking to answer; the rest is what the node says."""
+    """One request and its reply.
+
+    ``seconds`` is the round-trip time measured by the coordinator. The byte counts and ``node_seconds`` are
+    reported by the node and are not verified.
+    """
 
     task: int
     round: int
@@ -24,14 +28,14 @@ class JournalEntry:
 
 
 class Journal(Protocol):
-    """Takes entries."""
+    """Destination for journal entries."""
 
     def write(self, entry: JournalEntry) -> None:
         """Append one entry."""
 
 
 class JournalFile:
-    """A journal in a JSONL file; what cannot be written is lost, and costs no round."""
+    """Journal in a JSONL file. Write errors are logged and never fail the round."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -46,7 +50,7 @@ class JournalFile:
 
 
 class NoJournal:
-    """A journal that nobody asked for."""
+    """Journal that discards all entries."""
 
     def write(self, entry: JournalEntry) -> None:
         """Drop the entry."""

@@ -1,4 +1,4 @@
-"""How the coordinator reaches nodes, as a port: requests go out, replies come in when they come."""
+"""The interface through which the coordinator exchanges asynchronous messages with nodes."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from tier_global.rounds.exchange import Reply, Request
 
 @dataclass(frozen=True)
 class Delivery:
-    """An answer to one letter: a reply, or in ``failure`` why there will be none."""
+    """The outcome of one request: a ``reply``, or a ``failure`` that says why there is none."""
 
     message_id: str
     reply: Reply | None
@@ -17,16 +17,17 @@ class Delivery:
 
 
 class Mailbox(Protocol):
-    """Connected nodes are known by a number that a node gets anew whenever it starts.
+    """Asynchronous transport to the nodes.
 
-    A node reads its letters one by one, in the order in which they were sent.
+    A *connection* is a number (Flower's node ID) that a node gets anew whenever it starts. Each node
+    processes its messages one at a time, in the order in which they were sent.
     """
 
     def connected(self) -> Mapping[int, str]:
-        """The nodes that are connected now, or were a moment ago, and as whom each is registered, or ""."""
+        """Return the registered node address, or "", for each current or very recent connection."""
 
     def send(self, request: Request, to: int) -> str | None:
-        """Send a request to a node; the letter, or None if it could not be sent."""
+        """Send a request to connection ``to``; return its message ID, or None if sending failed."""
 
     def collect(self) -> list[Delivery]:
-        """The answers that have come since the last call; never waits. Each answer comes once."""
+        """Return the deliveries that arrived since the last call, without blocking."""

@@ -1,7 +1,7 @@
-"""Which connection was which node in earlier rounds: a hint, so that a round need not ask everybody again.
+"""Cache of which connection belongs to which node, so that later rounds can skip identification.
 
-A hint is never trusted: whoever a request reaches, its answer counts only with the asked node's signature. A
-node that starts anew gets a new connection, which no hint names, and is asked who it is.
+An entry is only a hint: a reply counts only if it carries the signature of the intended node. A restarted
+node gets a new connection, which is not in the cache, and must identify itself again.
 """
 
 import json
@@ -16,17 +16,17 @@ log = logging.getLogger("collegium.coordinator")
 
 
 class NodeIdCache(Protocol):
-    """Node by connection, from one coordinator to the next."""
+    """Mapping from connection to node address that outlives a coordinator."""
 
     def read(self) -> dict[int, str]:
-        """What earlier coordinators have written."""
+        """Return the mapping that an earlier coordinator wrote."""
 
     def write(self, nodes_by_connection: Mapping[int, str]) -> None:
-        """Replace what is written."""
+        """Replace the stored mapping."""
 
 
 class FileNodeIdCache:
-    """A book in a JSON file; one that cannot be read or written is no book, and no harm."""
+    """``NodeIdCache`` in a JSON file. I/O errors are logged, and an unreadable file counts as empty."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

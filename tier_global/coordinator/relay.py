@@ -1,7 +1,7 @@
-"""The coordinator's way to the orchestrator: checks answers, hands them in when the round is ready for them.
+"""Validates nodes' replies and submits them to the hub when the round is ready for them.
 
-A node sees the chain with its own eyes and may answer before the orchestrator has seen the same block; its
-answer is kept until then. Handing in twice is harmless, so what does not get to the chain is handed in again.
+A node reads the chain itself and may reply before the hub has seen the same block; the reply is queued until
+then. Submission is idempotent, so a reply that does not appear on chain is submitted again.
 """
 
 import logging
@@ -22,15 +22,15 @@ from tier_global.rounds.hub_client import Hub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 RESUBMIT_AFTER_S = 10.0
-"""An answer that was handed in and is not on chain after this long is handed in again."""
+"""A submitted reply that is not on chain after this time is submitted again."""
 MAX_BACKOFF_S = 10.0
-"""An answer that the orchestrator could not take is handed in again after this long at most."""
+"""Maximum delay before retrying a submission while the hub is unavailable."""
 
 _STALE_STATE_CODES = ("wrong_context", "wrong_phase", "not_found", "artifact_missing")
-"""Why an answer is refused that was for the chain before a reorganisation, or as only its node sees it.
+"""Refusals of a reply made for another chain state, such as the one before a reorganisation.
 
-The round itself is not found while the chain has not taken it in again. A proposer that is asked again
-stores its files again, which a restored hub may lack.
+After a reorganisation the round is "not_found" until its request is mined again. A proposer that gets the
+request again also uploads its files again, which a restored hub may lack.
 """
 
 log = logging.getLogger("collegium.coordinator")
@@ -38,7 +38,7 @@ log = logging.getLogger("collegium.coordinator")
 
 @dataclass(frozen=True)
 class NodeReply:
-    """What a node answered in a stage."""
+    """A node's reply in one stage."""
 
     node: str
     stage: Stage
@@ -46,7 +46,15 @@ class NodeReply:
 
 
 class Relay:
-    """The answers of one round on their way."""
+    """Queue of one round's replies on their way to the hub.
+
+    Args:
+        hub: Client of the hub's API.
+        domain: EIP-712 domain of the Rounds contract.
+        clock: Time source for backoff and resubmission.
+        signers: Verifies the nodes' signatures.
+        absences: Is told about every refused reply.
+    """
 
     def __init__(
         self, hub: Hub, domain: Domain, clock: Clock, signers: SignatureVerifier, absences: AbsenceReporter
@@ -62,34 +70,34 @@ class Relay:
         self._refused: set[tuple[str, Stage]] = set()
 
     def has(self, node: str, stage: Stage) -> bool:
-        """Whether an answer is here, handed in or not."""
+        """Return whether the node's reply for the stage is queued or already submitted."""
         waits = any((entry.node, entry.stage) == (node, stage) for entry in self._waiting)
         return waits or (node, stage) in self._submitted
 
     def is_backing_off(self, node: str, stage: Stage) -> bool:
-        """Whether an answer that could not be used now came a moment ago."""
+        """Return whether the node's reply for the stage failed so recently that a retry must wait."""
         return not self._backoff.is_ready((node, stage))
 
     def has_refused(self, node: str, stage: Stage) -> bool:
-        """Whether an answer broke a rule; the same node would only give the same answer again."""
+        """Return whether the node's reply was invalid; another request would get the same reply."""
         return (node, stage) in self._refused
 
     def reset(self) -> None:
-        """Forget what was handed in: the chain has left the state that it was for.
+        """Forget submitted and refused replies after a chain reorganisation.
 
-        What still waits is looked at when its phase is there.
+        Queued replies stay, and are validated when their phase begins.
         """
         self._submitted.clear()
         self._refused.clear()
 
     def add(self, entry: NodeReply) -> None:
-        """An answer has come."""
+        """Queue a reply for submission."""
         self._waiting.append(entry)
 
     def submit_ready(self, view: RoundResponse) -> None:
-        """Hand in what the round is ready for, drop what came too late, keep the rest.
+        """Submit the queued replies of the current phase, drop late ones and keep early ones.
 
-        What the hub does not take now is tried again after a pause, and holds up no other answer.
+        If the hub is unavailable, a reply is retried after a backoff without delaying the others.
         """
         waiting, self._waiting = self._waiting, []
         for entry in waiting:
@@ -109,16 +117,17 @@ class Relay:
                     self._waiting.append(entry)
 
     def resubmit_if_stale(self, node: str, stage: Stage) -> None:
-        """The answer of ``node`` is not on chain: if that has lasted, it may have been lost on the way."""
+        """Queue a reply again if it is still not on chain ``RESUBMIT_AFTER_S`` after its submission."""
         entry, submitted_s = self._submitted.get((node, stage), (None, 0.0))
         if entry and self._clock.monotonic_s() - submitted_s > RESUBMIT_AFTER_S:
             del self._submitted[node, stage]
             self._waiting.append(entry)
 
     def open_seal(self, node: str) -> None:
-        """Take the opening that came with the node's proposal, if that went through here.
+        """Queue the opening that came with the node's proposal, if this relay submitted that proposal.
 
-        Not where the hub has lost the adapter too: the node is asked then, and stores it again.
+        Does nothing if the hub has lost the adapter as well. The node then gets an "open" request and uploads
+        it again.
         """
         entry, _ = self._submitted.pop((node, Stage.TRAIN), (None, 0.0))
         sealed = entry.reply if entry else None
@@ -134,7 +143,7 @@ class Relay:
         except (ProtocolError, HubRejectedError) as refusal:
             log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _STALE_STATE_CODES:
-                # The node answers anew. Not at once, for whom it would never help.
+                # Request a new reply, after a backoff in case that never helps.
                 self._backoff.record_failure((node, stage))
             else:
                 self._refused.add((node, stage))

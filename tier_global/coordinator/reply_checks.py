@@ -1,9 +1,8 @@
-"""What the coordinator checks before it relays a node's answer. Pure; each check raises ProtocolError.
+"""Pure validation of a node's reply before the coordinator relays it.
 
-Whether the node signed it is for ``Signers`` to say; the hub checks a proposal's files.
-
-The chain and the orchestrator check again: this is the first place that can know, so that a bad answer
-costs no gas and its node is named in the log.
+``SignatureVerifier`` checks the signature, and the hub checks a proposal's files. The hub and the contracts
+repeat these checks. Checking here first means that an invalid reply costs no gas and that the log names its
+sender.
 """
 
 from contracts.api.rounds import RoundResponse
@@ -13,16 +12,26 @@ from tier_global.rounds.exchange import AttestReply, CommitReply, OpenReply, Rep
 
 
 class WrongContextError(InvalidMessageError):
-    """The node answered in another state of the chain than the round is in."""
+    """The reply was made for another chain state than the round's current context."""
 
     code = "wrong_context"
 
 
 def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
-    """Refuse an answer of ``node`` that the protocol would not accept in the round as ``view`` shows it.
+    """Validate a reply against the protocol's rules, except for its signature.
 
-    Returns the digest that the node must have signed, and its signature; None for an opening or a reveal,
-    which its seal or commitment proves.
+    Args:
+        reply: The reply to validate.
+        node: Address of the node that the request was sent to.
+        view: The round's current state.
+        domain: EIP-712 domain of the Rounds contract.
+
+    Returns:
+        The digest that the node must have signed, and the signature. None for an opening or a reveal, which
+        the earlier seal or commitment authenticates.
+
+    Raises:
+        ProtocolError: The contracts would reject the message.
     """
     match reply:
         case TrainReply():

@@ -1,4 +1,4 @@
-"""Which connected node is which account: a connection that is new is asked to sign a random challenge."""
+"""Maps connections to node addresses by having each new connection sign a random challenge."""
 
 import logging
 import secrets
@@ -25,9 +25,17 @@ class _Challenge:
 
 
 class Roster:
-    """Account by connection, for one round.
+    """The identities of the connected nodes during one round.
 
-    With ``registered_only``, a connection can be that account only for which its Flower key is registered.
+    Args:
+        task: The task's number.
+        round_number: The round's number within the task.
+        domain: EIP-712 domain whose chain ID is part of the signed text.
+        mailbox: Transport to the nodes.
+        signers: Verifies the nodes' signatures.
+        clock: Time source for the retry backoff.
+        node_id_cache: Identities from earlier rounds, used as unverified hints.
+        registered_only: Accept a connection only as the node that its Flower key is registered for.
     """
 
     def __init__(
@@ -60,16 +68,19 @@ class Roster:
         self._verified: set[int] = set()
 
     def get_connection(self, node: str) -> int | None:
-        """The newest connection that is ``node``, as it has proved now or in an earlier round."""
+        """Return the node's newest connection, verified in this round or cached from an earlier one."""
         connection = self._connections_by_node.get(node)
         return connection if connection is not None and self._may_be(connection, node) else None
 
     def is_connected(self, node: str) -> bool:
-        """Whether a connection that is ``node`` is up, or was a moment ago."""
+        """Return whether the node is connected, or was very recently."""
         return self.get_connection(node) in self._registered
 
     def drop_unverified(self, node: str) -> bool:
-        """An answer is not what ``node`` would give. Drop its connection if it was only a hint: then True."""
+        """Forget the node's connection if it came only from the cache; return whether it did.
+
+        Call this when a reply suggests that another node is behind the connection.
+        """
         connection = self._connections_by_node.get(node)
         if connection is None or connection in self._verified:
             return False
@@ -77,7 +88,7 @@ class Roster:
         return True
 
     def identify_new_connections(self) -> None:
-        """Ask every connection that has not been asked who it is."""
+        """Send a challenge to every connection whose identity is unknown."""
         self._registered = self._mailbox.connected()
         self._forget_contradicted_hints()
         waiting = {pending.connection for pending in self._challenges.values()}
@@ -87,7 +98,7 @@ class Roster:
                 self._send_challenge(connection)
 
     def handle_reply(self, delivery: Delivery) -> str | None:
-        """Take in the answer to a greeting; the node if it proved who it is."""
+        """Process the reply to a challenge; return the node's address if it proved its identity."""
         pending = self._challenges.pop(delivery.message_id, None)
         if pending is None:
             return None
@@ -124,11 +135,11 @@ class Roster:
         return reply.node
 
     def owns(self, message_id: str) -> bool:
-        """Whether ``message_id`` is a greeting that waits for its answer."""
+        """Return whether the message is a challenge that awaits its reply."""
         return message_id in self._challenges
 
     def _forget_contradicted_hints(self) -> None:
-        """Drop what an earlier round has written of a connection that is registered for another node."""
+        """Drop cached identities of connections that are registered for another node."""
         for connection, node in list(self._nodes_by_connection.items()):
             if connection in self._registered and not self._may_be(connection, node):
                 del self._nodes_by_connection[connection]
@@ -136,7 +147,7 @@ class Roster:
                     del self._connections_by_node[node]
 
     def _may_be(self, connection: int, node: str) -> bool:
-        """Whether the Flower key of a connection is registered for the node, where keys are registered."""
+        """Return whether the Flower key registrations allow the connection to be this node."""
         return not self._registered_only or self._registered.get(connection) == node
 
     def _send_challenge(self, connection: int) -> None:

@@ -1,7 +1,7 @@
-"""Whether a node has signed something: by its signing key, as the orchestrator knows it.
+"""Verification of nodes' signatures against the signing keys that the hub has indexed.
 
-A node may change its key at any time. It may be a contract wallet (ERC-1271), which only the chain can ask;
-the orchestrator does.
+A node may rotate its key at any time. Its signer may also be a contract wallet (ERC-1271), whose signatures
+only the chain can check; the hub makes that call.
 """
 
 from collections.abc import Mapping
@@ -13,36 +13,48 @@ from contracts.protocol.signatures import recover_signer
 
 
 class SignerDirectory(Protocol):
-    """Who knows the signing keys. Every method may raise HubUnavailableError or HubRejectedError."""
+    """Source of the nodes' signing keys. Every method may raise HubUnavailable or HubRefused."""
 
     def signers(self) -> Mapping[str, str]:
-        """Signing key address by node address."""
+        """Return the address of the signing key for each node address."""
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
-        """Whether the chain would take a signature over a digest as the node's signing key's."""
+        """Return whether the contracts would accept a signature as the node's.
+
+        Args:
+            node: The node's address.
+            digest: The signed 32-byte digest, as 0x-prefixed hex.
+            signature: The signature, as 0x-prefixed hex.
+        """
 
 
 class SignatureVerifier:
-    """Signing key by node: read once, and again where a signature does not fit."""
+    """Verifies nodes' signatures with cached signing keys, refreshed when a signature does not match."""
 
     def __init__(self, directory: SignerDirectory) -> None:
         self._directory = directory
         self._known: Mapping[str, str] = {}
 
     def is_node(self, node: str) -> bool:
-        """Whether it is a node at all."""
+        """Return whether the address belongs to a known node."""
         if node not in self._known:
             self._known = self._directory.signers()
         return node in self._known
 
     def has_signed(self, node: str, digest: bytes, signature: str) -> bool:
-        """Whether the node has signed the digest; what its key did not, its wallet is asked about."""
+        """Return whether the node signed the digest, with its key or through its ERC-1271 wallet.
+
+        Args:
+            node: The node's address.
+            digest: The signed 32-byte digest.
+            signature: The signature, as 0x-prefixed hex.
+        """
         if not self.is_node(node):
             return False
         recovered = _try_recover(digest, signature)
         if self._is_signing_key(node, recovered):
             return True
-        # It may have changed its key since.
+        # The node may have rotated its key since the cache was filled.
         self._known = self._directory.signers()
         if self._is_signing_key(node, recovered):
             return True

@@ -1,1 +1,1 @@
-"""What both sides of Flower share: the bundle, the wire format, a fork for each task."""
+"""Flower helpers shared by hub and nodes: app bundle, SuperNode key, wire format, version check."""

@@ -1,7 +1,8 @@
-"""The app bundle of a round, by its SHA-256: a node answers only where its operator allows the run's bundle.
+"""Pinning of the Flower app bundle (FAB) by its SHA-256.
 
-A bundle is what ``flwr run`` sends with a run. Ours holds nothing but a ``pyproject.toml`` that names
-installed modules; Flower builds the same bytes from the same file on any machine.
+``flwr run`` sends a bundle with every run, and a node handles a run's messages only if its operator allows
+that bundle. Ours contains only a ``pyproject.toml`` that names installed modules. Flower builds identical
+bytes from it on every machine.
 """
 
 from collections.abc import Collection
@@ -14,14 +15,14 @@ APP_FOLDER = Path(__file__).parents[1] / "app"
 
 
 def installed_bundle(folder: Path = APP_FOLDER) -> str:
-    """The digest of the bundle that ``flwr run`` makes of the installed app folder."""
+    """Return the digest of the bundle that ``flwr run`` builds from the app folder."""
     from flwr.cli.build import build_fab_from_disk
 
     return sha256_digest(build_fab_from_disk(folder))
 
 
 def require_allowed(bundle: bytes, allowed: Collection[str]) -> None:
-    """Refuse a bundle whose digest is not among the allowed ones. Raises BundleRefusedError."""
+    """Raise BundleRefusedError unless the bundle's SHA-256 is among the ``allowed`` digests."""
     digest = sha256_digest(bundle)
     if digest not in allowed:
         raise BundleRefusedError(digest, allowed)

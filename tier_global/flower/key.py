@@ -1,4 +1,4 @@
-"""The key by which the SuperLink knows a SuperNode, in the file of ``ssh-keygen -t ecdsa -b 384``."""
+"""The key with which a SuperNode authenticates to the SuperLink: ECDSA P-384 in OpenSSH format."""
 
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from tier_global.keys import require_private
 
 
 def create_flower_key(file: Path) -> None:
-    """Write a new private key. Raises OSError."""
+    """Generate a private key and write it to a file that only its owner can read."""
     key = ec.generate_private_key(ec.SECP384R1())
     atomic_write(
         file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()), is_private=True
@@ -20,7 +20,15 @@ def create_flower_key(file: Path) -> None:
 
 
 def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
-    """The public key, as an enrolment names it, or ``as_pem`` as Flower sends it. Raises UnsafeKeyFileError."""
+    """Return the public key of a Flower private key file.
+
+    Args:
+        file: The private key file.
+        as_pem: Return PEM, as Flower sends it, instead of the OpenSSH line used in enrolments.
+
+    Raises:
+        UnsafeKeyFileError: The file is missing, readable by other users, or not a key.
+    """
     require_private(file)
     try:
         key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()

@@ -1,7 +1,7 @@
-"""Requests and replies on the Flower wire: ``RecordDict`` in, typed messages out, and back.
+"""Serialization of requests and replies to and from Flower's ``RecordDict``.
 
-A message is one ConfigRecord ``message`` with one text, ``json``. What arrives is hostile until it is
-decoded: nothing is allocated by its word, and nothing is unpickled.
+A message is a single ConfigRecord named ``message`` with a single string named ``json``. Incoming data is
+untrusted: it never determines the size of an allocation, and nothing is unpickled.
 """
 
 from typing import TypeVar
@@ -15,7 +15,7 @@ from tier_global.rounds.exchange import Reply, Request
 
 MAX_TEXT_BYTES = 32 << 10
 MAX_MESSAGE_BYTES = 2 * MAX_TEXT_BYTES
-"""With what Flower writes around the text."""
+"""Maximum size of a message, including Flower's framing."""
 
 _MESSAGE = "message"
 _JSON = "json"
@@ -26,21 +26,25 @@ _REPLY: TypeAdapter[Reply] = TypeAdapter(Reply)
 
 
 def encode(message: Request | Reply) -> RecordDict:
-    """The records that carry ``message``."""
+    """Serialize a request or reply into the content of a Flower message."""
     return RecordDict({_MESSAGE: ConfigRecord({_JSON: message.model_dump_json()})})
 
 
 def decode_request(records: RecordDict) -> Request:
-    """The request in ``records``.
+    """Parse the request in the content of a Flower message.
 
     Raises:
-        MalformedMessageError: a part is missing, unknown, too large or not what it should be.
+        MalformedMessageError: A part is missing, unknown, too large or invalid.
     """
     return _decode(records, _REQUEST)
 
 
 def decode_reply(records: RecordDict) -> Reply:
-    """The reply in ``records``; raises as ``decode_request``."""
+    """Parse the reply in the content of a Flower message.
+
+    Raises:
+        MalformedMessageError: A part is missing, unknown, too large or invalid.
+    """
     return _decode(records, _REPLY)
 
 

@@ -1,7 +1,12 @@
-"""What the SuperLink knows of messages, kept so that no node can break off what the hub is sending.
+"""The SuperLink's message state, hardened so that a node cannot abort the hub's uploads.
 
-Flower knows a message by its name, whoever announced it, and ends the sending of one that is announced again.
-It lets whoever names no sending take part in another's, and forgets none that began for nothing.
+Replaces: three methods of ``flwr.server.superlink.linkstate.InMemoryLinkState``.
+
+Why: Flower identifies a message by its ID regardless of the sender, and aborts an upload when the same ID is
+announced again. It accepts chunks without a session ID into another sender's session, and never cleans up the
+sessions of rejected messages. It also takes two locks in an inconsistent order.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_link_state.py``.
 """
 
 from flwr.app import Message
@@ -10,30 +15,46 @@ from flwr.server.superlink.linkstate import InMemoryLinkState
 
 
 class HardenedLinkState(InMemoryLinkState):
-    """Flower's state, in which an answer is no letter, and each piece comes from whoever announced it."""
+    """Link state in which a reply cannot reuse a request's ID, and every chunk needs its session."""
 
     def store_message_and_object_tree(
         self, message: Message, object_tree: ObjectTree, session_id: str
     ) -> tuple[bool, list[str]]:
-        """Keep a message without its pieces; whether it is kept, and what is missing of it."""
+        """Store an announced message, without the content of its chunks.
+
+        Args:
+            message: The message's metadata.
+            object_tree: The IDs of its chunks.
+            session_id: The upload session.
+
+        Returns:
+            Whether the message was accepted, and the IDs of the chunks that still need uploading.
+        """
         missing: list[str] = []
         try:
-            # First, as where Flower ends a sending that took too long, and then forgets its messages.
+            # Take this lock first, as Flower does when it expires a session. The opposite order deadlocks.
             with self._lock_object_push_sessions:
                 stored, missing = super().store_message_and_object_tree(message, object_tree, session_id)
             return stored, missing
         finally:
-            # The hub announces several letters in one session, a node one answer.
+            # The hub announces several messages in one session; a node announces a single reply.
             if message.metadata.reply_to_message_id and not missing:
                 self._cleanup_push_session(session_id, cleanup_messages=False)
 
     def store_message_res(self, message: Message) -> str | None:
-        """Keep an answer; None if it is refused."""
+        """Store a reply and return its ID; None if it is rejected or has the ID of a request."""
         with self.lock:
             if message.metadata.message_id in self.message_ins_store:
                 return None
             return super().store_message_res(message)
 
     def store_object(self, run_id: int, session_id: str, object_id: str, object_content: bytes) -> bool:
-        """Keep a piece that was announced in this session; whether it is kept."""
+        """Store a chunk that was announced in the given session; return whether it was accepted.
+
+        Args:
+            run_id: The Flower run.
+            session_id: The upload session. An empty ID is rejected.
+            object_id: The chunk's digest.
+            object_content: The chunk's bytes.
+        """
         return bool(session_id) and super().store_object(run_id, session_id, object_id, object_content)

@@ -1,4 +1,11 @@
-"""Filter."""
+"""Rate limit and sanitizing for the SuperLink's log.
+
+Replaces: nothing; it is added as a filter to the ``flwr`` logger.
+
+Why: Flower logs text from requests unchanged, so any client could fill the disk or forge log lines.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``.
+"""
 
 import logging
 from collections import Counter
@@ -11,7 +18,7 @@ MAX_LOGS_PER_MINUTE = 100
 
 
 class LogRateLimitFilter(logging.Filter):
-    """Keeps short, and few, what Flower's log repeats of nodes' and strangers' requests."""
+    """Truncates log entries and limits how many each source line emits per minute."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -19,7 +26,7 @@ class LogRateLimitFilter(logging.Filter):
         self._counts = Counter[tuple[str, int]]()
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether the entry is written; it is cut first."""
+        """Sanitize the record in place and return whether it is within the rate limit."""
         record.msg, record.args = (
             sanitize_line(truncate_middle(record.getMessage(), _MAX_LOGGED_CHARACTERS)),
             (),

@@ -1,4 +1,15 @@
-"""Middleware."""
+"""ASGI middleware that restricts what nodes can do at the SuperLink, and an endpoint listing nodes.
+
+Replaces: the result of ``flwr.superlink.extensions.get_middleware``.
+
+Why: Flower authenticates a request only after reading it, so unauthenticated clients can consume resources.
+It would also deliver a message from one node to another as if the hub had sent it, and it deletes any message
+whose receipt somebody confirms.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``,
+``tests/integration/deploy/hub/test_proxy.py``, ``tests/compatibility/test_clocks.py``,
+``tests/integration/tier_global/test_flower.py``.
+"""
 
 import asyncio
 import base64
@@ -34,9 +45,9 @@ _MAX_SECONDS = 1e12
 
 
 class RegisteredNodesMiddleware:
-    """Refuses requests without the key of a registered node, before anything is read of them.
+    """Rejects Fleet API requests with an unregistered key or a skewed clock, before reading the body.
 
-    Flower looks at the signature last, when a request has cost most of what it can.
+    Flower still verifies the signature afterwards.
     """
 
     def __init__(self, app: ASGIApp) -> None:
@@ -44,7 +55,7 @@ class RegisteredNodesMiddleware:
         self._last_logged_minute: dict[int, int] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer strangers, and pass on the others."""
+        """Respond with 401, or forward the request (ASGI entry point)."""
         app = self._app
         if (
             scope["type"] == "http"
@@ -62,7 +73,7 @@ class RegisteredNodesMiddleware:
         await app(scope, receive, send)
 
     def _report_clock_skew(self, node_id: int, ahead_s: float, state: LinkState) -> str:
-        """Whose clock is off; the log has it once a minute. No signature was looked at yet."""
+        """Describe a node's clock skew and log it once a minute. The signature is not verified yet."""
         name = next((each.name for each in state.get_node_info(node_ids=[node_id])), "") or node_id
         description, minute = (
             describe_clock_skew("the hub", ahead_s, f"node {name}"),
@@ -75,18 +86,25 @@ class RegisteredNodesMiddleware:
 
 
 class NodeListEndpoint:
-    """Tells the hub's worker which keys are registered, and who is online. The proxy lets nobody else ask."""
+    """Serves ``/collegium/nodes``, which lists the registered keys and the nodes that are online.
+
+    The hub's worker calls it over loopback; the reverse proxy does not expose it.
+
+    Args:
+        app: The next ASGI application.
+        authenticates_nodes: Whether the SuperLink authenticates nodes. If not, no nodes are listed.
+    """
 
     def __init__(self, app: ASGIApp, authenticates_nodes: bool) -> None:
         self._app = app
         self._authenticates_nodes = authenticates_nodes
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer the worker, and pass on the others."""
+        """Serve the node list, or forward the request (ASGI entry point)."""
         app = self._app
         if scope["type"] == "http" and scope["path"] == _NODE_LIST_PATH:
             nodes = scope["app"].state.linkstate_factory.state().get_node_info()
-            # Without authentication, keys are thrown away and names are empty.
+            # Without authentication, keys are ephemeral and names are empty.
             nodes = nodes if self._authenticates_nodes else ()
             keys = {
                 _to_openssh(node.public_key): {"id": node.node_id, "node": node.name or ""}
@@ -103,17 +121,17 @@ def _to_openssh(key: bytes) -> str:
 
 
 def _find_node_id(encoded_key: str, state: LinkState) -> int | None:
-    """The node that has this key."""
+    """Return the ID of the node with this base64-encoded key, or None."""
     try:
         key = base64.b64decode(encoded_key, validate=True)
     except (binascii.Error, ValueError):
         return None
-    # The proxy counts requests by the header: a key has one spelling.
+    # Accept only the canonical encoding, because the proxy rate-limits by this header.
     return state.get_node_id_by_public_key(key) if base64.b64encode(key).decode() == encoded_key else None
 
 
 def _ahead_s(signed_time: str) -> float:
-    """0 for what is no time: Flower refuses that."""
+    """Return how far a timestamp is ahead of now; 0 if it is invalid, which Flower rejects later."""
     try:
         return datetime.fromisoformat(signed_time).timestamp() - time.time()
     except (ValueError, OverflowError):
@@ -121,17 +139,18 @@ def _ahead_s(signed_time: str) -> float:
 
 
 class RepliesOnlyMiddleware(BaseHTTPMiddleware):
-    """Lets a node announce one answer to a message that it got, and nothing else."""
+    """Lets a node send nothing but single replies in its own name."""
 
     def __init__(self, app: ASGIApp) -> None:
         super().__init__(app)
         self._announcing = asyncio.Lock()
 
     async def dispatch(self, request: Request, call_next: RequestResponseEndpoint) -> Response:
-        """Refuse what is none."""
+        """Respond with 400 to an invalid announcement or receipt, and forward other requests."""
         if request.url.path in (_NODE_PUSH_PATH, _HUB_PUSH_PATH):
             body = await request.body()
-            # One at a time: between a look at a node's pieces and their entry the hub may name the same.
+            # Serialize announcements: the hub could announce the same chunks between the check of a node's
+            # chunks and their registration.
             async with self._announcing:
                 return await self._announce(request, body, call_next)
         if request.url.path == _RECEIPT_PATH:
@@ -154,13 +173,20 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
         response = await call_next(request)
         failed = response.status_code == HTTPStatus.INTERNAL_SERVER_ERROR
         if failed and request.url.path.startswith(_FLEET_PREFIX):
-            # Flower says so of every request that makes no sense to it.
+            # Flower responds with 500 to every malformed request.
             return JSONResponse({"detail": "Flower cannot do this"}, HTTPStatus.BAD_REQUEST)
         return response
 
 
 def is_valid_receipt(body: bytes, store: HardenedObjectStore) -> bool:
-    """Whether a request, after which Flower removes a message, is about one that a node can have received."""
+    """Return whether a receipt names a message that a node can have received.
+
+    Flower deletes a message once its receipt is confirmed, so a false receipt would abort an upload.
+
+    Args:
+        body: A serialized ``ConfirmMessageReceivedRequest``.
+        store: The SuperLink's object store.
+    """
     try:
         name = ConfirmMessageReceivedRequest.FromString(body).message_object_id
     except DecodeError:
@@ -169,7 +195,15 @@ def is_valid_receipt(body: bytes, store: HardenedObjectStore) -> bool:
 
 
 def validate_announcement(body: bytes, store: HardenedObjectStore) -> str | None:
-    """Why a request does not announce one answer of the node that it is from; None when it does."""
+    """Check that a node announces exactly one reply, in its own name.
+
+    Args:
+        body: A serialized ``PushMessagesRequest``.
+        store: The SuperLink's object store.
+
+    Returns:
+        What is wrong with the announcement, or None if it is valid.
+    """
     try:
         request = PushMessagesRequest.FromString(body)
     except DecodeError:
@@ -181,7 +215,7 @@ def validate_announcement(body: bytes, store: HardenedObjectStore) -> str | None
         return "a node sends answers, in its own name"
     if tree.object_id != reply.message_id or store.is_hub_owned(tree.object_id):
         return "an answer has a name of its own, and stands above its pieces"
-    # Flower adds them up, and ``flwr list`` cannot show infinity. A clock that was set gives no such number.
+    # Flower sums these, and `flwr list` cannot display infinity. A clock adjustment stays below the limit.
     if not all(abs(seconds) < _MAX_SECONDS for seconds in request.clientapp_runtime_list):
         return "no answer takes so long"
     return None

@@ -1,6 +1,12 @@
-"""The nodes that are registered at the SuperLink, in files: so it knows them again after a restart.
+"""Persists the SuperLink's node registrations, one file per node.
 
-The proxy looks there too, and lets nobody else through (``deploy/proxy/nginx.conf.template``).
+Replaces: ``create_node`` and ``delete_node`` of ``flwr.server.superlink.linkstate.InMemoryLinkState``.
+
+Why: Flower's in-memory state loses all registrations on a restart, fails to delete a node that never
+connected, and never accepts a deleted node's key again. The reverse proxy also uses the files, to reject
+unregistered keys (``deploy/proxy/nginx.conf.template``).
+
+Tests: ``tests/unit/tier_global/flower_patches/test_node_registry.py``.
 """
 
 import base64
@@ -17,16 +23,16 @@ from collegium.system.files import PARTIAL_PREFIX, atomic_write
 log = logging.getLogger("collegium.superlink")
 
 _NAME_CHARACTERS = 200
-"""Of a key as requests spell it: its end, because a name of a file has 255 at most."""
+"""A file is named after the end of the base64-encoded key, since names are limited to 255 bytes."""
 _FOLDER_MODE = 0o711
-"""The proxy is another user: it asks whether a name is there, and reads nothing."""
+"""The proxy runs as another user: it may test whether a file exists, but not list or read any."""
 
 
 class PersistentNodeState(InMemoryLinkState):
-    """Flower's state, which begins with the nodes that were registered before."""
+    """Link state that restores the registered nodes from disk when it is created."""
 
     folder: Path
-    """Set before Flower makes the state."""
+    """Where registrations are stored. Must be set before Flower creates the state."""
 
     def __init__(self, federation_manager: FederationManager, object_store: ObjectStore) -> None:
         super().__init__(federation_manager, object_store)
@@ -35,7 +41,8 @@ class PersistentNodeState(InMemoryLinkState):
         for file in self.folder.iterdir():
             try:
                 if file.name.startswith(PARTIAL_PREFIX):
-                    # Nobody was told that this node is in, and the proxy does not know it by that name.
+                    # An interrupted registration: it was never confirmed, and the proxy ignores this file
+                    # name.
                     file.unlink()
                     continue
                 known = json.loads(file.read_bytes())
@@ -53,7 +60,20 @@ class PersistentNodeState(InMemoryLinkState):
         location: str | None = None,
         name: str | None = None,
     ) -> int:
-        """Register a node, for good; its id until the next restart. Raises OSError, ValueError."""
+        """Register a node durably and return its ID, which is valid until the next restart.
+
+        Args:
+            owner_aid: Flower account ID of the owner.
+            owner_name: Flower account name of the owner.
+            public_key: The node's Flower key, in PEM.
+            heartbeat_interval: Expected seconds between heartbeats.
+            location: Passed on to Flower.
+            name: The node's address on chain.
+
+        Raises:
+            OSError: The registration cannot be written.
+            ValueError: The key is already in use.
+        """
         known = {
             "owner_aid": owner_aid,
             "owner_name": owner_name,
@@ -70,14 +90,14 @@ class PersistentNodeState(InMemoryLinkState):
             )
 
     def delete_node(self, owner_aid: str, node_id: int) -> None:
-        """Let a node in no more. Raises ValueError."""
+        """Unregister a node and delete its file; raise ValueError if the owner has no such node."""
         with self.lock:
             node = self.nodes.get(node_id)
             if node is not None and node.online_until is None:
-                node.online_until = 0.0  # Flower compares it, also where the node never came
+                node.online_until = 0.0  # Flower compares this even if the node never connected
             super().delete_node(owner_aid, node_id)
             self._file(key := self.nodes[node_id].public_key).unlink(missing_ok=True)
-            # As after a restart: Flower would refuse the key for good.
+            # Let the key be registered again, as it could be after a restart.
             del self.node_public_key_to_node_id[key]
 
     def _file(self, public_key: bytes) -> Path:

@@ -1,7 +1,15 @@
-"""The pieces of messages that the SuperLink holds, each under the digest of its content.
+"""The SuperLink's store of message chunks, hardened against malicious nodes.
 
-A digest says nothing before the content is there. So a node could announce a piece that the hub or another
-node is about to send, with others below it, and whoever gets that would wait for these for ever.
+Flower splits a message into a tree of chunks ("objects"), each identified by the digest of its content. A
+sender first announces the tree and then uploads the chunks.
+
+Replaces: ``flwr.supercore.object_store.in_memory_object_store.InMemoryObjectStore``.
+
+Why: Flower cannot verify an announced tree before the content arrives. A node could announce a chunk that the
+hub or another node is about to send, with invented children, and the recipient would wait for those forever.
+Flower also does not limit the size of a reply.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,27 +25,27 @@ from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
 @dataclass
 class _ReplyQuota:
-    """What a node may still send for one of its answers."""
+    """The bytes that a node may still upload for one reply."""
 
     left_bytes: int = MAX_MESSAGE_BYTES
 
 
 class HardenedObjectStore(InMemoryObjectStore):
-    """Flower's store, in which only the hub says what is below a piece, and a node's answer has a bound.
+    """Object store in which only the hub defines a chunk's children, and replies have a size limit.
 
-    All pieces of an answer are right below it, whatever its node says: so that says nothing of another answer
-    with the same piece.
+    A node's tree is flattened: all chunks become direct children of the reply. A node therefore cannot affect
+    another message that shares a chunk with its reply.
     """
 
     def __init__(self, verify: bool = True) -> None:
         super().__init__(verify)
         self._in_node_announcement = False
         self._quotas: dict[str, dict[str, _ReplyQuota]] = {}
-        """By piece and their own name, those that it was announced for. Others are the hub's."""
+        """Quota by chunk ID and reply ID. Chunks without an entry belong to the hub."""
 
     @contextmanager
     def node_announcement(self) -> Iterator[None]:
-        """What is announced inside is an answer; nothing else may be announced meanwhile."""
+        """Treat announcements in this block as a node's. The caller must exclude concurrent ones."""
         self._in_node_announcement = True
         try:
             yield
@@ -45,7 +53,7 @@ class HardenedObjectStore(InMemoryObjectStore):
             self._in_node_announcement = False
 
     def preregister(self, run_id: int, object_tree: ObjectTree) -> list[str]:
-        """Note what a message is made of; the digests of the pieces whose content is missing."""
+        """Register a message's tree and return the IDs of the chunks that still need uploading."""
         with self.lock_store:
             root_id = object_tree.object_id
             chunks = list(iterate_object_tree(object_tree))
@@ -57,7 +65,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                     self._replace_children(run_id, chunk)
             missing = super().preregister(run_id, object_tree)
             if self._in_node_announcement:
-                # Announced once more, it has no more room than before.
+                # Announcing a reply again does not reset its quota.
                 quota = self._quotas.get(root_id, {}).get(root_id) or _ReplyQuota()
                 for name in {root_id, *missing} - hub_owned:
                     self._quotas.setdefault(name, {})[root_id] = quota
@@ -67,21 +75,21 @@ class HardenedObjectStore(InMemoryObjectStore):
             return missing
 
     def get_object_tree(self, object_id: str) -> ObjectTree:
-        """What a message is made of."""
+        """Return a message's tree of chunks, flattened if it is a node's reply."""
         with self.lock_store:
             if object_id in self._quotas:
                 return _flatten(object_id, self.store[object_id].child_object_ids)
             return super().get_object_tree(object_id)
 
     def put(self, object_id: str, object_content: bytes) -> None:
-        """Keep a piece's content.
+        """Store a chunk's content and charge it to a reply that announced it.
 
         Raises:
-            ValueError: it is none of this digest, or the answers that it is for are too large.
+            ValueError: The content does not match the ID, or no such reply has enough quota left.
         """
         with self.lock_store:
             size_bytes = 0 if self._is_available(object_id) else len(object_content)
-            # One that is full does not keep out the same piece of another node's.
+            # One node's exhausted quota must not block the same chunk in another node's reply.
             announced = self._quotas.get(object_id, {}).values()
             with_room = [quota for quota in announced if quota.left_bytes >= size_bytes]
             if announced and not with_room:
@@ -91,22 +99,22 @@ class HardenedObjectStore(InMemoryObjectStore):
                 with_room[0].left_bytes -= size_bytes
 
     def delete(self, object_id: str) -> None:
-        """Remove a piece that is below no other, and what only it has below it."""
+        """Delete an unreferenced chunk, and the descendants that nothing else references."""
         with self.lock_store:
             if object_id in self._quotas:
-                # Its name may be that of a piece of another answer, which would keep all this.
+                # Another reply may list this ID as a chunk, which would keep all its children alive.
                 self._replace_children(0, ObjectTree(object_id=object_id))
             super().delete(object_id)
             if object_id not in self.store:
                 self._quotas.pop(object_id, None)
 
     def is_hub_owned(self, name: str) -> bool:
-        """Whether the hub has announced a piece."""
+        """Return whether the hub announced the chunk with this ID."""
         with self.lock_store:
             return name in self.store and name not in self._quotas
 
     def is_complete_hub_message(self, name: str) -> bool:
-        """Whether a message is the hub's and was sent whole; or is not known (any more)."""
+        """Return whether the ID is that of a fully uploaded message of the hub, or is unknown."""
         with self.lock_store:
             if name in self._quotas:
                 return False
@@ -136,6 +144,6 @@ class HardenedObjectStore(InMemoryObjectStore):
 
 
 def _flatten(root_id: str, chunks: Iterable[str]) -> ObjectTree:
-    """A message with all its pieces right below it, each once."""
+    """Build a tree in which each chunk appears once, as a direct child of the root."""
     children = [ObjectTree(object_id=name) for name in dict.fromkeys(chunks) if name != root_id]
     return ObjectTree(object_id=root_id, children=children)

@@ -1,7 +1,12 @@
-"""Fetches the nodes' answers from Flower's store, piece by piece, each within one bound.
+"""Downloads nodes' replies from the SuperLink chunk by chunk, with a size limit and without waiting.
 
-Flower's own ``pull_messages`` waits for hours for an answer whose pieces do not come, raises for all answers
-where one makes no sense, and repeats a piece as often as the answer says. Here a bad answer harms its sender.
+Replaces: ``HttpGrid.pull_messages``, using the grid's private ``_runtime_client``.
+
+Why: Flower's method waits for hours for a reply whose chunks never arrive, fails for all replies if one is
+malformed, and repeats a chunk in memory as often as the reply lists it. Here a bad reply affects only its
+sender.
+
+Tests: ``tests/unit/tier_global/flower_patches/test_reply_fetcher.py``.
 """
 
 from collections.abc import Collection, Mapping
@@ -27,35 +32,40 @@ from tier_global.errors import MalformedMessageError, SetupError
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
 ReplyOrError = Message | MalformedMessageError
-"""What a node said, or why it cannot be taken."""
+"""A node's reply, or the reason why it is unusable."""
 
 
 class ReplySource(Protocol):
-    """The answers to a run's messages, which are known by their ids."""
+    """Non-blocking access to the replies to a run's messages."""
 
     def collect(self, request_ids: Collection[str]) -> Mapping[str, ReplyOrError]:
-        """Those to some messages that are complete now, by the message; never waits for a node."""
+        """Return the replies that are complete now, keyed by request ID. Never waits for a node."""
 
     def is_in_transit(self, request_id: str) -> bool:
-        """Whether the node has begun to send its answer."""
+        """Return whether the node has announced its reply but not finished uploading it."""
 
 
 @dataclass
 class _PartialReply:
-    """An answer that a node has announced: its pieces, of which some are here."""
+    """An announced reply whose chunks are still being downloaded."""
 
     message: str
     missing: list[str]
-    """The last one is asked for next."""
+    """IDs of the remaining chunks; the last is fetched next."""
     chunks: dict[str, bytes] = field(default_factory=dict)
     received_bytes: int = 0
 
 
 class ReplyFetcher:
-    """The answers that a SuperLink holds."""
+    """``ReplySource`` backed by a SuperLink.
+
+    Args:
+        store: Client of the SuperLink's runtime API.
+        node: The SuperLink's own node identity, in whose name requests are made.
+        run_id: The Flower run.
+    """
 
     def __init__(self, store: RuntimeHttpClient, node: Node, run_id: int) -> None:
-        """``node`` is the SuperLink's own, in whose name ``store`` is asked."""
         self._store = store
         self._node = node
         self._run_id = run_id
@@ -63,10 +73,10 @@ class ReplyFetcher:
 
     @classmethod
     def from_grid(cls, grid: Grid) -> Self:
-        """Those to the messages that are sent through ``grid``.
+        """Create a fetcher for the replies to messages sent through ``grid``.
 
         Raises:
-            SetupError: it is none of a SuperLink.
+            SetupError: The grid is not connected to a SuperLink.
         """
         if not isinstance(grid, HttpGrid):
             raise SetupError("the coordinator runs at a SuperLink, not in a simulation")
@@ -78,7 +88,7 @@ class ReplyFetcher:
         try:
             self._take_announced(waiting)
         except httpx.HTTPStatusError:
-            # The store fails for all where it does not know one, whose node was removed for example.
+            # One unknown ID, such as that of a removed node's message, fails the whole call.
             for request_id in waiting:
                 try:
                     self._take_announced({request_id})
@@ -101,7 +111,7 @@ class ReplyFetcher:
         return request_id in self._partial
 
     def _release(self, reply: _PartialReply) -> None:
-        """Have the store remove the pieces, those too that have not come."""
+        """Have the SuperLink delete the reply's chunks, including those that never arrived."""
         received = ConfirmMessageReceivedRequest(
             node=self._node, run_id=self._run_id, message_object_id=reply.message
         )
@@ -119,7 +129,7 @@ class ReplyFetcher:
                 self._partial[request_id] = _PartialReply(message.metadata.message_id, chunks)
 
     def _fetch(self, reply: _PartialReply) -> bool:
-        """Fetch the pieces that are there; whether that was all."""
+        """Download the available chunks; return whether the reply is complete."""
         while reply.missing:
             chunk = self._store.PullObject(
                 PullObjectRequest(node=self._node, run_id=self._run_id, object_id=reply.missing[-1])
@@ -139,13 +149,13 @@ def _inflate(reply: _PartialReply) -> Message:
     try:
         kinds = {get_object_head_values_from_object_content(chunk)[0] for chunk in reply.chunks.values()}
         if Array.__qualname__ in kinds:
-            # It lists its pieces, one of them perhaps ten thousand times.
+            # An array can list one chunk thousands of times and exhaust memory when assembled.
             raise MalformedMessageError("the answer holds an array")
         message = inflate_object_from_contents(reply.message, reply.chunks)
     except MalformedMessageError:
         raise
     except Exception as error:
-        # Flower's readers raise whatever they come upon.
+        # Flower's deserializers raise arbitrary exceptions on malformed input.
         raise MalformedMessageError(f"Flower cannot read the answer ({type(error).__name__})") from None
     if not isinstance(message, Message):
         raise MalformedMessageError("the answer is no message")

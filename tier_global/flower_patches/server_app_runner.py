@@ -1,7 +1,12 @@
-"""Conducts the round of one Flower run, in a process of its own, by the installed ServerApp.
+"""Executes one Flower run on the hub with the installed ServerApp.
 
-It stands where Flower's ``flwr-serverapp`` would, which installs the app that somebody submitted and runs it.
-Here nothing of an app is ever written to disk or imported, and a run of another app than ours fails.
+Replaces: the ``flwr-serverapp`` command. It sets ``TaskIdentity`` and builds the ``HttpGrid`` as that command
+does.
+
+Why: Flower installs and runs whatever app was submitted. Here a bundle is never unpacked or imported, and a
+run whose bundle is not allowed fails.
+
+Tests: ``tests/integration/tier_global/test_flower.py``.
 """
 
 import logging
@@ -32,8 +37,15 @@ log = logging.getLogger("collegium.coordinator")
 
 
 def run_server_app(api: FlowerApi, app: ServerApp, allowed_bundles: Collection[str], token: str) -> None:
-    """Conduct the run that the token is for; what is printed meanwhile is what ``flwr log`` shows."""
-    # That is how flwr ends a process whose run was stopped.
+    """Execute a claimed run and report its outcome. Its output is available through ``flwr log``.
+
+    Args:
+        api: The SuperLink's runtime API.
+        app: The installed ServerApp.
+        allowed_bundles: Digests of the app bundles whose runs may execute.
+        token: The token of the claimed task.
+    """
+    # Flower sends SIGINT to end a process whose run was stopped.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     printed: Queue[str | None] = Queue()
     mirror_output_to_queue(printed)
@@ -56,6 +68,6 @@ def run_server_app(api: FlowerApi, app: ServerApp, allowed_bundles: Collection[s
             status, details = SubStatus.FAILED, f"the coordinator failed: {error}"
         finally:
             grid.close()
-        # First the log: with the task's end the token ends too.
+        # Flush the log first: finishing the task invalidates the token.
         stop_log_uploader(printed, uploader)
         push_task_output(client=client, context=None, sub_status=status, details=details)

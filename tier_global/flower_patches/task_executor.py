@@ -1,11 +1,14 @@
-"""Takes tasks from a Flower daemon's own API and does each in a fork of this process.
+"""Claims tasks from a SuperLink or SuperNode and runs each in a sandboxed fork.
 
-Flower takes a task back from whoever claims it and gives no sign of life within 30 seconds. A Python process
-that starts on a busy machine needs longer, and would be started again and again. A fork has everything
-imported: it begins within milliseconds, and no task is claimed before this process can work on it.
+Replaces: the ``flower-superexec`` command, using ``RuntimeHttpClient``, its interceptors and
+``HeartbeatSender``.
 
-Only a fork reads what others sent, and before it does it gives up what its work does not need
-(``collegium.system.sandbox``).
+Why: Flower revokes a claimed task that sends no heartbeat within 30 seconds. On a busy machine a new Python
+process needs longer than that to start, and would be restarted forever. A fork has everything imported and
+starts within milliseconds, and no task is claimed before this process is ready. In addition, only the fork
+reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox``).
+
+Tests: ``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
 """
 
 import logging
@@ -35,15 +38,19 @@ from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox, enter_sandbox
 
 POLL_S = 0.2
-"""How often the daemon is asked for tasks."""
+"""Interval between polls for new tasks."""
 
 log = logging.getLogger("collegium.node")
 
 
 @dataclass(frozen=True)
 class FlowerApi:
-    """A daemon's own API: where it is, what its certificate is signed by (None: no TLS), and the secret that
-    whoever asks it for tasks must know.
+    """Connection details of the runtime API of a SuperLink or SuperNode.
+
+    Args:
+        address: ``HOST:PORT`` of the API.
+        root_certificates: CA certificates in PEM, or None for no TLS.
+        secret: The shared secret required to claim tasks.
     """
 
     address: str
@@ -51,7 +58,10 @@ class FlowerApi:
     secret: bytes
 
     def executor_client(self) -> RuntimeHttpClient:
-        """The API as it hands out tasks. From here on this process and its forks ask no proxy for it."""
+        """Return a client for claiming tasks.
+
+        Also sets the environment so that this process and its forks bypass HTTP proxies for the API.
+        """
         os.environ.update(build_no_proxy_env(self.address.rpartition(":")[0].strip("[]")))
         auth = SuperExecAuthHttpInterceptor(
             master_secret=self.secret, protected_methods={"/flwr.proto.Runtime/AcquireTask"}
@@ -65,7 +75,12 @@ class FlowerApi:
 
     @contextmanager
     def task_client(self, token: str, component: str) -> Iterator[RuntimeHttpClient]:
-        """The API as it serves the task of ``token``, which it hears meanwhile that somebody works on."""
+        """Yield a client for one claimed task, and send the task's heartbeats meanwhile.
+
+        Args:
+            token: The token of the claimed task.
+            component: The name of the Flower component that this process stands in for.
+        """
         with RuntimeHttpClient.from_server_address(
             self.address,
             insecure=self.root_certificates is None,
@@ -84,21 +99,26 @@ class FlowerApi:
 
 @dataclass(frozen=True)
 class TaskHandler:
-    """What is done with tasks of some kinds, and what a process keeps of the machine that does one."""
+    """Which task types to claim, how to run a task, and in which sandbox."""
 
     task_types: Collection[TaskType]
     run: Callable[[str], None]
-    """Does the task of a token."""
+    """Runs the task with the given token."""
     build_sandbox: Callable[[], Sandbox]
-    """Asked for every task: what it names may have been replaced meanwhile."""
+    """Called for every task, because the files that it names may have been replaced."""
 
 
 def run_tasks(
     api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:
-    """Do tasks, each in a confined fork, while it ``should_continue``; returns when one was killed.
+    """Claim tasks and run each in a sandboxed fork, until told to stop or a fork is killed.
 
-    What it had claimed may never be answered then: a SuperNode has to start afresh.
+    A killed fork's task may never be completed, so a SuperNode must then be restarted.
+
+    Args:
+        api: A client from ``FlowerApi.executor_client``.
+        handler: What to claim and how to run it.
+        should_continue: Checked before every poll; False ends the loop.
     """
     forks = multiprocessing.get_context("fork")
     running: list[BaseProcess] = []
@@ -117,16 +137,16 @@ def run_tasks(
 
 
 def _run_in_fork(handler: TaskHandler, supervisor: int, token: str) -> None:
-    """Do a task, in a process that ``supervisor`` has forked for it."""
+    """Run one task in a child of the process with PID ``supervisor``."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    # A fork has one thread, so that all of it is confined.
+    # A fresh fork has a single thread, so the sandbox covers the whole process.
     enter_sandbox(handler.build_sandbox())
     die_with_parent(supervisor)
     handler.run(token)
 
 
 def _acquire_task(api: RuntimeHttpClient, task_types: Collection[TaskType]) -> str | None:
-    """The token of a task that waits; None where there is none, or no daemon yet."""
+    """Claim a task and return its token; None if there is none or the daemon is not up yet."""
     try:
         response = api.AcquireTask(AcquireTaskRequest(supported_task_types=list(task_types)))
     except httpx.TransportError:

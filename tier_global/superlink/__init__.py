@@ -1,1 +1,1 @@
-"""The hub's side of Flower: the SuperLink, and the runs in which coordinators work."""
+"""The hub's side of Flower: the SuperLink and the runs that host round coordinators."""

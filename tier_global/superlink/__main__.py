@@ -1,12 +1,12 @@
-"""The hub's SuperLink with the coordinators of its rounds: ``python -m tier_global.superlink OPTIONS``.
+"""Runs the hub's SuperLink and its round coordinators: ``python -m tier_global.superlink OPTIONS``.
 
-The options are those of Flower's ``flower-superlink``, which by itself runs whatever app somebody submits, as
-its own user. Here it starts nothing (``--isolation process``): this process takes the runs, and conducts each
-in a confined fork (``flower.tasks``, ``coordinator_process``).
+The options are those of ``flower-superlink``. By default that command runs any submitted app as its own user.
+Here it starts nothing (``--isolation process``): this process claims the runs and executes each in a
+sandboxed fork (see ``tier_global.flower_patches``).
 
-A coordinator can read the coordinator's token and the deployment file, write its journal and its list of
-connections, and connect to the SuperLink and the orchestrator. The SuperLink can read its certificate and
-key, and write its own files. Neither can read a key of the relayer or the council.
+A coordinator can read its API token and the deployment file, write its journal and node ID cache, and connect
+to the SuperLink and the hub. The SuperLink can read its TLS certificate and key and write its own folder.
+Neither can read the relayer's or the council's keys.
 """
 
 import argparse
@@ -37,19 +37,19 @@ log = logging.getLogger("collegium.coordinator")
 
 @dataclass(frozen=True)
 class SuperLinkSettings:
-    """What this process has to know of ``flower-superlink``'s options, and the options."""
+    """The options of ``flower-superlink``, and the values that this process needs from them."""
 
     options: tuple[str, ...]
     host: str
     port: int
     root_certificate: Path | None
-    """None: its links are not encrypted."""
+    """The CA certificate, or None without TLS."""
     reads: tuple[Path, ...]
     writes: tuple[Path, ...]
 
     @classmethod
     def from_options(cls, options: list[str]) -> "SuperLinkSettings":
-        """From the command line; other options than these are the SuperLink's own matter."""
+        """Parse the command line. Unknown options are left for the SuperLink."""
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         parser.add_argument("--insecure", action="store_true")
         parser.add_argument("--host", default="127.0.0.1")
@@ -70,7 +70,7 @@ class SuperLinkSettings:
 
 
 def main() -> int:
-    """Be the SuperLink until a signal says stop or it ends; its exit code."""
+    """Run the SuperLink until it exits or a signal stops it, and return its exit code."""
     settings = SuperLinkSettings.from_options(sys.argv[1:])
     configure_logging()
     try:
@@ -99,7 +99,7 @@ def main() -> int:
     root = settings.root_certificate.read_bytes() if settings.root_certificate else None
     address = f"[{settings.host}]" if ":" in settings.host else settings.host
     api = FlowerApi(f"{address}:{settings.port}", root, secret_file.read_bytes())
-    # What coordinators keep beside: so that nothing else of the SuperLink's folder is theirs.
+    # Coordinators get their own Flower home, so they cannot reach the SuperLink's other files.
     os.environ["FLWR_HOME"] = str(coordinators)
     handler = TaskHandler(
         task_types=SERVER_APP_TASK_TYPES,
@@ -108,7 +108,7 @@ def main() -> int:
     )
     with api.executor_client() as client:
         while superlink.poll() is None:
-            # A coordinator that is killed costs its own run only, which Flower notices within half a minute.
+            # A killed coordinator fails only its own run, which Flower notices within 30 seconds.
             run_tasks(client, handler, should_continue=lambda: superlink.poll() is None)
     return superlink.returncode
 
@@ -116,7 +116,13 @@ def main() -> int:
 def build_coordinator_sandbox(
     settings: SuperLinkSettings, coordinators: Path, environment: Mapping[str, str]
 ) -> Sandbox:
-    """What a coordinator keeps of the machine."""
+    """Build the sandbox profile of a coordinator process, creating its journal file if needed.
+
+    Args:
+        settings: The SuperLink's options, which give its port.
+        coordinators: The folder that coordinators may write to.
+        environment: Variables that name the token file, deployment file, journal and hub URL.
+    """
     named = [
         Path(environment[name])
         for name in (server_app.TOKEN_VARIABLE, server_app.DEPLOYMENT_VARIABLE)

@@ -1,4 +1,8 @@
-"""Daemon."""
+"""Entry point of the patched SuperLink process, which exits together with its parent.
+
+It listens only on the loopback interface, because anyone who reaches its Control API can start runs. Nodes
+connect through the reverse proxy.
+"""
 
 import argparse
 import ipaddress
@@ -11,7 +15,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 def main() -> None:
-    """Run the SuperLink until it is stopped."""
+    """Validate the command line and run the SuperLink until it is stopped."""
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--host", default=_LOOPBACK)
     parser.add_argument("--database")

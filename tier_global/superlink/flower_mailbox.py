@@ -1,9 +1,8 @@
-"""The mailbox of the coordinator on Flower: letters are Flower messages, connections are SuperNode ids.
+"""The coordinator's ``Mailbox`` on Flower, with detection of lost messages.
 
-Flower does not say when a message or its answer was lost: the SuperNode was killed and came back, or could
-not hand over what it had. But a node reads its letters one by one. So a letter without an answer when a later
-one has its own will never get one, and its failure is told. Where no later letter is on its way, a short one
-follows after a while.
+Flower does not report a lost message or reply, for example after a SuperNode was killed. But a node processes
+its messages in order. So once a later message has its reply, an earlier one without a reply is lost, and is
+reported as failed. If no later message is pending, a cheap probe is sent after a while.
 """
 
 import secrets
@@ -23,15 +22,15 @@ from tier_global.rounds.exchange import IdentifyRequest, Request
 from tier_global.rounds.stages import Stage
 
 PROBE_AFTER_S = 30.0
-"""So long a node may be silent before a short letter follows the one that it has."""
+"""How long a node may be silent before it is sent a probe."""
 _LOST = "Flower lost the message or its answer"
 _MESSAGE_TYPE = {Stage.TRAIN: MessageType.TRAIN, Stage.COMMIT: MessageType.EVALUATE}
-"""The Flower message type of a stage; the others are queries."""
+"""Flower's message type by stage; all other stages use QUERY."""
 
 
 @dataclass(frozen=True)
 class _Sent:
-    """A letter without an answer; ``is_probe`` if it only follows another: its answer is for nobody."""
+    """A message that awaits its reply. The reply to a probe is discarded."""
 
     node_id: int
     task: int
@@ -41,7 +40,13 @@ class _Sent:
 
 
 class FlowerMailbox:
-    """Letters through a Grid."""
+    """``Mailbox`` whose connections are SuperNode IDs.
+
+    Args:
+        grid: Sends the messages.
+        replies: Fetches their replies.
+        clock: Time source for probes.
+    """
 
     def __init__(self, grid: Grid, replies: ReplySource, clock: Clock) -> None:
         self._grid = grid
@@ -67,7 +72,7 @@ class FlowerMailbox:
         return [delivery for sent, delivery in ended if not sent.is_probe]
 
     def _find_lost(self, answered: Collection[str]) -> list[str]:
-        """The letters to whose node a later one has been answered, and of whose answers nothing has come."""
+        """Return the messages with no trace of a reply although their node replied to a later one."""
         lost, newer_answered = [], set[int]()
         for message_id, sent in reversed(self._pending.items()):
             if message_id in answered:

@@ -1,4 +1,4 @@
-"""The Flower ServerApp: one run conducts one round, named by ``task`` and ``round`` of its configuration."""
+"""The Flower ServerApp. One run coordinates the round given by ``task`` and ``round`` in its config."""
 
 import os
 import shutil
@@ -27,14 +27,14 @@ TOKEN_VARIABLE = "COLLEGIUM_COORDINATOR_TOKEN_FILE"
 DEPLOYMENT_VARIABLE = "COLLEGIUM_DEPLOYMENT_FILE"
 JOURNAL_VARIABLE = "COLLEGIUM_COORDINATOR_JOURNAL"
 REGISTERED_VARIABLE = "COLLEGIUM_REGISTERED_NODES_ONLY"
-"""1 where the SuperLink authenticates nodes: each counts only as whom its Flower key is registered for."""
+"""Set to 1 if the SuperLink authenticates nodes: a Flower key then counts only for its own node."""
 
 app = ServerApp()
 
 
 @app.main()
 def coordinate(grid: Grid, context: Context) -> None:
-    """Conduct the round that the run configuration names."""
+    """Coordinate the round named in the run configuration."""
     configure_logging()
     journal = os.environ.get(JOURNAL_VARIABLE)
     task, round_number = _number(context, "task"), _number(context, "round")
@@ -55,7 +55,7 @@ def coordinate(grid: Grid, context: Context) -> None:
 
 @contextmanager
 def _scratch_folder(task: int) -> Iterator[Path]:
-    """An empty folder for a coordinator's files. Those of killed coordinators go: nobody holds their lock."""
+    """Yield a new locked folder, and delete unlocked ones, which killed coordinators left behind."""
     folders = flower_home() / "collegium-files"
     folders.mkdir(mode=0o700, parents=True, exist_ok=True)
     with ExitStack() as held:
@@ -70,7 +70,7 @@ def _scratch_folder(task: int) -> Iterator[Path]:
 
 
 def flower_home() -> Path:
-    """Flower's own folder of this process."""
+    """Return this process's Flower home folder (``FLWR_HOME``, or ``~/.flwr``)."""
     return Path(os.environ.get("FLWR_HOME") or Path.home() / ".flwr")
 
 

@@ -1,1 +1,1 @@
-"""A network's side of Flower: the SuperNode, and the processes that answer its messages."""
+"""A network's side of Flower: the SuperNode and the processes that handle its messages."""

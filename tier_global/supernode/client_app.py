@@ -1,6 +1,6 @@
-"""The Flower ClientApp: hands each message to the node, and the node's answer back.
+"""The Flower ClientApp, which passes each request to the ``Node`` and returns its reply.
 
-The node's own ``message_process`` calls it, in a process of its own for every message.
+``message_process`` calls it in a separate process for every message.
 """
 
 import logging
@@ -17,7 +17,7 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node
 
 NODE_FAILED = 0
-"""Flower's error code for what has no code of its own."""
+"""Flower's code for an unknown error."""
 
 app = ClientApp()
 log = logging.getLogger("collegium.node")
@@ -27,19 +27,19 @@ log = logging.getLogger("collegium.node")
 @app.train()
 @app.evaluate()
 def handle_message(message: Message, _context: Context) -> Message:
-    """Answer one request of the coordinator."""
+    """Handle one request from the coordinator; return an error reply instead of raising."""
     try:
         return _handle(message)
     except MalformedMessageError as error:
         log.warning("a message was refused: %s", error)
         return Message(Error(NODE_FAILED, str(error)[:300]), reply_to=message)
     except Exception:
-        # Flower would send the text of any exception to the hub: paths, hosts, perhaps data. It stays here.
+        # Flower would send the exception's text to the hub, and it may contain paths, hosts or data.
         return build_failure_reply(message)
 
 
 def build_failure_reply(message: Message) -> Message:
-    """The reply when the node itself failed; the exception at hand goes to the node's own log only."""
+    """Log the exception being handled, and return an error reply that reveals nothing about it."""
     log.exception("the node failed")
     return Message(Error(NODE_FAILED, "the node failed; its own log says why"), reply_to=message)
 

@@ -1,4 +1,4 @@
-"""Flower's SuperNode as a process that ends with the one that started it, and when its work has ended."""
+"""Entry point of the SuperNode process, which exits together with its parent."""
 
 import os
 import sys

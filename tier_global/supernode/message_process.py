@@ -1,15 +1,11 @@
-"""Answers Flower's messages: looks at the bundle of a message's run, then asks the node.
+"""The node's message handler: checks a message's app bundle, then calls the installed ClientApp.
 
-It stands where Flower's ``flower-superexec`` and ``flwr-clientapp`` would, which install the bundle that the
-hub sent and put its folder first on the import path. Here nothing of a bundle is ever written to disk or
-imported: the ClientApp is the installed one, and a message of a run with a bundle that the operator does not
-allow gets an error. Each message is answered in a process of its own (``flower.tasks``), which keeps of the
-machine what it needs (``message_confinement``).
+It takes the place of ``flower-superexec`` and ``flwr-clientapp`` (see ``tier_global.flower_patches``). A
+message whose run uses a bundle that the operator has not allowed gets an error reply. Each message is handled
+in its own fork, in the sandbox defined by ``message_sandbox``.
 
-A message whose answer cannot be handed over is not lost: the node's record has the answer, and the coordinator
-asks again.
-
-Not here: what keeps this process up (``supervisor``), what the answer is (``client_app``).
+A reply that cannot be delivered is not lost: it stays in the node's database, and the coordinator repeats the
+request.
 """
 
 import argparse
@@ -39,7 +35,13 @@ log = logging.getLogger("collegium.node")
 
 
 def reply_to(message: Message, context: Context, bundle: bytes) -> Message:
-    """The node's answer to a message of a run that came with ``bundle``."""
+    """Return the node's reply to a message, or an error reply if the run's bundle is not allowed.
+
+    Args:
+        message: The coordinator's message.
+        context: Flower's context for the run.
+        bundle: The bytes of the run's app bundle. They are only hashed.
+    """
     try:
         config = NodeConfig.load(Path(os.environ[CONFIG_VARIABLE]))
         try:
@@ -59,19 +61,18 @@ def _build_sandbox() -> Sandbox:
 
 
 def main() -> int:
-    """Answer messages until the SuperNode has to start afresh."""
+    """Handle messages until a fork is killed; then return 1 so that the SuperNode is restarted."""
     parser = argparse.ArgumentParser(description="answer Flower's messages")
     parser.add_argument("--parent", type=int, required=True, help="the process that started this one")
     parser.add_argument("--runtime-api", required=True, help="HOST:PORT of the SuperNode's own API")
     parser.add_argument("--secret-file", type=Path, required=True, help="what the API knows this one by")
     arguments = parser.parse_args()
     die_with_parent(arguments.parent)
-    # flwr interrupts a process whose task was taken back. Its work goes on, into the node's record.
+    # Flower sends SIGINT when it revokes a task. Finish the work anyway, so that its result is stored.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
     configure_logging()
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
     with api.executor_client() as client:
-        # Whatever the hub calls a run, its messages come here.
         run_tasks(client, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
     return 1
 

@@ -1,7 +1,7 @@
-"""What a process keeps of the machine that answers a message of the hub's, and the inner job that it starts.
+"""The sandbox profile of a process that handles a message from the hub, and of its inner job.
 
-The signing key is among it only where no signer holds it. The settings' table ``network`` is not
-this package's to understand, but what it names the inner job needs.
+The signing key is readable only if no separate signer holds it. The ``network`` table of ``node.toml``
+belongs to the inner tier; it is scanned here only for the paths that the inner job needs.
 """
 
 import hashlib
@@ -15,14 +15,19 @@ from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
 _WRITABLE_KEYS = ("state_folder", "admin_kit", "tracking")
-"""Where in the table ``network`` folders are named that the inner tier writes to."""
+"""Keys in the ``network`` table that name folders to which the inner tier writes."""
 _READABLE_KEYS = ("data_folder", "model_cache", "policy_file")
 _TENSORBOARD_PREFIX = "tensorboard:"
-"""What comes before it in ``tracking``."""
+"""Marks a ``tracking`` value as a folder."""
 
 
 def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
-    """What the node of ``config`` needs to answer."""
+    """Build the sandbox profile for handling one message.
+
+    Args:
+        config: The node's settings. Writable folders that they name are created.
+        scratch_folder: The folder for temporary files, from ``make_scratch_folder``.
+    """
     named = dict(_network_paths(config))
     own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:
@@ -31,20 +36,20 @@ def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
     return Sandbox(
         read=(*own, *command, *(path for path, written in named.items() if not written)),
         write=(config.state_folder, scratch_folder, *(path for path, written in named.items() if written)),
-        # The signer's, and NVFlare's simulator has some.
+        # Needed by the signer and by NVFlare's simulator.
         unix_sockets=True,
         gpus=True,
     )
 
 
 def make_scratch_folder(config: NodeConfig) -> Path:
-    """An empty folder for temporary files, the only one among the system's that these processes reach.
+    """Create the node's empty folder for temporary files, replacing any earlier one.
 
-    What killed processes left in it is gone. Its name is short, because NVFlare makes sockets below it, and
-    the path of a socket has 107 bytes at most.
+    It is the only part of the system's temporary folder that the sandbox allows. Its name is short because
+    NVFlare creates sockets inside it, and socket paths are limited to 107 bytes.
 
     Raises:
-        SetupError: there is one already that cannot be removed.
+        SetupError: The folder cannot be created, or an earlier one cannot be removed.
     """
     name = hashlib.sha256(str(config.state_folder.resolve()).encode()).hexdigest()[:12]
     folder = Path(tempfile.gettempdir()) / f"collegium-{name}"
@@ -57,7 +62,7 @@ def make_scratch_folder(config: NodeConfig) -> Path:
 
 
 def require_node_sandbox() -> None:
-    """Raise SetupError where processes cannot be confined, and the operator has not allowed that."""
+    """Raise SetupError if sandboxing is unavailable and the operator has not opted out of it."""
     try:
         require_sandbox_support()
     except SandboxError as error:
@@ -65,18 +70,18 @@ def require_node_sandbox() -> None:
 
 
 def _network_paths(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
-    """The files and folders that the table ``network`` names, and whether each is written to."""
+    """Yield each path named in the ``network`` table, and whether it must be writable."""
     for name, value in _iter_strings("", config.network):
         if name not in (*_READABLE_KEYS, *_WRITABLE_KEYS):
-            continue  # a hospital may be called like a folder of the node's
+            continue  # a hospital's name may equal the name of a folder
         if name == "tracking" and not value.startswith(_TENSORBOARD_PREFIX):
             continue  # a server's address
         path = (config.file.parent / value.removeprefix(_TENSORBOARD_PREFIX)).resolve()
         if name in _WRITABLE_KEYS:
-            # The inner tier would make it, and could not.
+            # The inner tier cannot create it from inside the sandbox.
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # Of a file its folder, so that one which takes its place is read too. None that holds the node's key:
-        # an empty text, say, names the folder of the node.
+        # For a file, allow its folder, so that a replaced file stays readable. Never allow a folder that
+        # contains the node's key; an empty string, for example, resolves to the node's own folder.
         for reached in (path.parent, path) if path.is_file() else (path,):
             if reached.exists() and not config.key_file.is_relative_to(reached):
                 yield reached, name in _WRITABLE_KEYS
@@ -84,7 +89,7 @@ def _network_paths(config: NodeConfig) -> Iterator[tuple[Path, bool]]:
 
 
 def _iter_strings(name: str, value: object) -> Iterator[tuple[str, str]]:
-    """All texts in a table, each with the name that it has."""
+    """Yield every string in a nested table, together with its key."""
     if isinstance(value, str):
         yield name, value
     elif isinstance(value, dict):
