@@ -1,1 +1,1 @@
-"""A network's node: what it does with a request, and what it remembers."""
+"""A network's node: request handling, settings and persistent state."""

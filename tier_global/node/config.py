@@ -18,61 +18,65 @@ INNER_COMMAND = (sys.executable, "-P", "-m", "tier_local")
 
 
 class NodeConfig(BaseModel):
-    """Who the node is, and where keys, chain and hub are. The table ``network`` is the inner tier's."""
+    """A node's identity, keys, RPC endpoint and hub. The ``network`` table configures the inner tier."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     address: Address
-    """The account by which the consortium knows this node, for ever."""
+    """The account that permanently identifies this node in the consortium."""
     rpc_url: HttpUrl
-    """The chain's JSON-RPC endpoint. The node believes what it says: use one that the hub does not run."""
+    """The chain's JSON-RPC endpoint. The node trusts it, so use one that the hub does not operate."""
     ca_file: Annotated[Path | None, Field(examples=["own-ca.pem"])] = None
-    """A private authority that you trust, for that endpoint or for a proxy (PEM)."""
+    """An additional CA certificate (PEM) to trust, for the RPC endpoint or a proxy."""
     hub_url: HttpUrl
-    """The hub."""
+    """The hub's URL."""
     hub_ca_file: Annotated[Path | None, Field(examples=["hub-ca.pem"])] = None
-    """The hub's private authority (PEM), from the invite. It is believed about the hub only."""
+    """The hub's private CA certificate (PEM), from the invite. Trusted only for connections to the hub."""
     superlink_url: Annotated[HttpUrl | None, Field(examples=["https://hub.example.org:8443"])] = None
-    """Where Flower's SuperLink answers, if not at ``hub_url``."""
+    """The URL of Flower's SuperLink, if it differs from ``hub_url``."""
     cache_url: Annotated[HttpUrl | None, Field(examples=["https://cache.example.org"])] = None
-    """A cache of the hub's ``/v1/artifacts/`` near this node. It is asked first, and gets no token."""
+    """A nearby HTTP cache of the hub's ``/v1/artifacts/``. It is tried first and is never sent a token."""
     deployment_file: Path = Path("deployment.json")
-    """The addresses of the consortium's contracts. Never take a new copy from the hub."""
+    """The addresses of the consortium's contracts. Never replace it with a new copy from the hub."""
     key_file: Path = Path("node.key")
-    """The signing key. Keep a copy: unless the account has a key of its own, nothing can replace it."""
+    """The signing key. Back it up: it can be replaced only if the node's account has a separate key."""
     wallet: Annotated[Address | None, Field(examples=["0x…"])] = None
-    """The contract wallet (ERC-1271) that is the node's signing key, where the key signs for one."""
+    """The contract wallet (ERC-1271) registered as the node's signer, if the key signs for one."""
     signer_socket: Annotated[Path | None, Field(examples=["signer/socket"])] = None
-    """Where the process answers that holds the key. Without it, what answers the hub reads the key."""
+    """The Unix socket of a separate signer process that holds the key. If unset, the process that handles the
+    hub's messages reads the key itself.
+    """
     flower_key_file: Annotated[Path | None, Field(examples=["flower.key"])] = None
-    """The key by which the hub's SuperLink knows the node."""
+    """The key with which the node authenticates to the hub's SuperLink."""
     supernode_port: Annotated[int, Field(ge=1, le=65535)] = 9094
-    """A free port on the loopback interface, between the node's own processes."""
+    """A free loopback port for communication between the node's own processes."""
     allowed_bundles: Annotated[tuple[Digest, ...], Field(min_length=1)]
-    """The app bundles whose messages the node answers (``collegium node bundle``); two during an upgrade."""
+    """Digests of the Flower app bundles to accept (``collegium node bundle``); two during an upgrade."""
     state_folder: Path = Path("state")
-    """What the node has answered, and the adapters of open rounds."""
+    """The folder for the node's database and the adapters of open rounds."""
     server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None
-    """The folder of the network's server, which ``collegium node start`` runs too."""
+    """The startup kit of the network's NVFlare server, which ``collegium node start`` also runs."""
     ca_folder: Annotated[Path | None, Field(examples=["federation/ca"])] = None
-    """The authority that vouches for server and hospitals. Only ``collegium node certify`` and ``renew`` need
-    it, so it can lie on a disk that you lock away."""
+    """The CA that issues the certificates of the NVFlare server and the hospitals. Only ``collegium node
+    certify`` and ``renew`` need it, so it can be kept on offline storage.
+    """
     inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (
         None
     )
-    """A program of your own in the place of ``python -m tier_local``."""
+    """A custom program to run instead of the built-in inner tier."""
     reports_status: bool = True
-    """Whether the running node tells the hub how its sites are: their names, what ails them, when
-    certificates end, and the summaries of those hospitals that share one."""
+    """Whether the node reports its sites' status to the hub: names, problems, certificate expiry, and the
+    summaries of hospitals that share one.
+    """
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The settings in ``path``, with absolute paths.
+        """Load the settings from a TOML file and make their paths absolute.
 
         Raises:
-            SetupError: missing, not TOML or not the schema; the message names the setting.
+            SetupError: The file is missing or invalid. The message names the setting.
         """
         try:
             config = read_settings(cls, path, delegated=["server_kit"])
@@ -85,12 +89,12 @@ class NodeConfig(BaseModel):
 
     @property
     def file(self) -> Path:
-        """Where they were loaded from."""
+        """The absolute path of the settings file."""
         return self._file
 
     @property
     def effective_superlink_url(self) -> str:
-        """Where Flower's SuperLink answers."""
+        """The SuperLink's URL: ``superlink_url`` if set, else ``hub_url``."""
         return self.superlink_url or self.hub_url
 
     @model_validator(mode="after")

@@ -1,14 +1,14 @@
-"""The node's memory in one SQLite file, kept through any restart: what it answered, refused, and failed in.
+"""The node's SQLite database of stored replies, failures and refused app bundles.
 
-Preserved whatever is killed when:
+These invariants hold even if the process is killed at any point:
 
-* an answer is stored before it leaves the node; the salt of a vote is stored before its commitment leaves;
-* an answer, once stored, never changes: a second one for the same key is dropped and the first is given back.
+* A reply is stored before it is sent. In particular, a vote's salt is stored before its commitment leaves.
+* A stored reply never changes. A second one with the same key is dropped, and the first is returned.
 
-Messages are kept without signatures: each is signed when it leaves, by the key that the node then has.
+Messages are stored unsigned, and are signed on sending with the key that the node has then.
 
-An answer is keyed (task, round, kind, context): after a chain reorganisation the same round can come
-again with another context, and that is another question.
+The key of a reply is (task, round, kind, context), because after a chain reorganisation the same round can
+recur with another context and then needs a new reply.
 """
 
 import sqlite3
@@ -56,10 +56,10 @@ CREATE TABLE IF NOT EXISTS failures (
 ) WITHOUT ROWID
 """
 MAX_FAILURES = 50
-"""So many failures are remembered, the newest."""
+"""How many of the newest failures are kept."""
 MAX_REASON_CHARACTERS = 500
 MAX_REFUSED_BUNDLES = 50
-"""So many refused bundles are remembered, the newest: a hub can make up as many as it likes."""
+"""How many of the newest refused bundles are kept; a hostile hub can invent any number."""
 _BUSY_TIMEOUT_S = 10.0
 
 
@@ -68,7 +68,7 @@ class _Stored(BaseModel):
 
 
 class StoredProposal(_Stored):
-    """A finished training: what is sealed, and the report. The adapter lies in the round's folder."""
+    """The result of training: the opening and the report. The adapter is in the round's folder."""
 
     opening: Opening
     report: str
@@ -76,7 +76,7 @@ class StoredProposal(_Stored):
 
 
 class StoredVote(_Stored):
-    """A finished scoring: the reveal, and every loss that was measured (NaN included), by adapter digest."""
+    """The result of scoring: commitment, reveal, and every loss (including NaN) by adapter digest."""
 
     commit: Commit
     reveal: Reveal
@@ -85,7 +85,7 @@ class StoredVote(_Stored):
 
 
 class StoredAttestation(_Stored):
-    """An attestation."""
+    """The node's attestation of a round's aggregate."""
 
     attestation: Attestation
     seconds: Mapping[str, float]
@@ -93,7 +93,7 @@ class StoredAttestation(_Stored):
 
 @dataclass(frozen=True)
 class Failure:
-    """Why the node did not do its part in a stage of a round when it last tried, for its operator."""
+    """The cause of the node's latest failure in one stage of a round, for its operator."""
 
     task: int
     round: int
@@ -113,7 +113,7 @@ _KIND: dict[type[_Stored], Kind] = {
 
 
 class NodeDatabase:
-    """The record in one file. Several processes may use it at once."""
+    """The node's SQLite file, created if missing. Safe to use from several processes at once."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -132,11 +132,18 @@ class NodeDatabase:
         self.close()
 
     def close(self) -> None:
-        """Close the file."""
+        """Close the database connection."""
         self._connection.close()
 
     def find(self, model: type[Stored], task: int, round_number: int, context: str) -> Stored | None:
-        """The answer of this kind, or None."""
+        """Return a stored reply, or None if there is none.
+
+        Args:
+            model: The kind of reply: ``StoredProposal``, ``StoredVote`` or ``StoredAttestation``.
+            task: The task's number.
+            round_number: The round's number within the task.
+            context: The round's on-chain context that the reply was made for.
+        """
         row = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = ? AND context = ?",
             (task, round_number, _KIND[model], context),
@@ -144,7 +151,14 @@ class NodeDatabase:
         return None if row is None else model.model_validate_json(row[0])
 
     def store(self, reply: Stored, task: int, round_number: int, context: str) -> Stored:
-        """Store ``reply`` unless there is one already; returns the one that is stored, durably."""
+        """Durably store a reply unless one exists, and return whichever is stored.
+
+        Args:
+            reply: The result to store.
+            task: The task's number.
+            round_number: The round's number within the task.
+            context: The round's on-chain context that the reply was made for.
+        """
         with self._transaction():
             self._connection.execute(
                 "INSERT INTO replies (task, round, kind, context, body) VALUES (?, ?, ?, ?, ?)"
@@ -156,7 +170,7 @@ class NodeDatabase:
         return stored
 
     def losses_nats(self, task: int, round_number: int) -> dict[str, float]:
-        """Every loss that was measured for the votes of a round, by adapter digest."""
+        """Return all losses evaluated for the node's votes in a round, by adapter digest."""
         rows = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
         )
@@ -166,12 +180,20 @@ class NodeDatabase:
         return losses_nats
 
     def list_replies(self) -> list[tuple[int, int, Kind, str]]:
-        """(task, round, kind, time) of every answer, in order of time; for people."""
+        """Return (task, round, kind, ISO 8601 time) of every stored reply, oldest first."""
         rows = self._connection.execute("SELECT task, round, kind, stored_at FROM replies ORDER BY stored_at")
         return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
 
     def record_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:
-        """Take note of what kept the node from its part, in place of what did before; for people."""
+        """Store why a stage failed, replacing any earlier failure of that stage.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            stage: The stage that failed.
+            code: The refusal code that was sent to the hub.
+            reason: Details for the operator, truncated to ``MAX_REASON_CHARACTERS``.
+        """
         with self._transaction():
             self._connection.execute(
                 "INSERT OR REPLACE INTO failures"
@@ -185,20 +207,26 @@ class NodeDatabase:
             )
 
     def clear_failure(self, task: int, round_number: int, stage: Stage) -> None:
-        """The node has done its part after all."""
+        """Delete the stored failure of a stage that has since succeeded.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            stage: The stage that succeeded.
+        """
         self._connection.execute(
             "DELETE FROM failures WHERE task = ? AND round = ? AND stage = ?", (task, round_number, stage)
         )
 
     def failures(self) -> list[Failure]:
-        """What the node did not do, in order of time; for people."""
+        """Return the stored failures, oldest first."""
         rows = self._connection.execute(
             "SELECT task, round, stage, code, reason, failed_at FROM failures ORDER BY failed_at, round"
         )
         return [Failure(task, round_number, Stage(stage), *rest) for task, round_number, stage, *rest in rows]
 
     def record_refused_bundle(self, digest: str) -> None:
-        """Take note of a message that was refused because of the bundle of its run; for people."""
+        """Count one message that was refused because its run used the bundle with this digest."""
         with self._transaction():
             self._connection.execute(
                 "INSERT INTO refused_bundles VALUES (?, 1, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'))"
@@ -213,7 +241,7 @@ class NodeDatabase:
             )
 
     def refused_bundles(self) -> list[tuple[str, int, str]]:
-        """(digest, messages, time of the last one) of the refused bundles, in order of time; for people."""
+        """Return (digest, message count, time of the last message) per refused bundle, oldest first."""
         rows = self._connection.execute(
             "SELECT digest, messages, refused_at FROM refused_bundles ORDER BY refused_at, digest"
         )

@@ -1,4 +1,4 @@
-"""Puts a node together from its configuration: key, chain, inner tier, the hub's store, record."""
+"""Builds a node and its components from the settings in ``node.toml``."""
 
 import ssl
 from collections.abc import Iterator
@@ -29,15 +29,15 @@ _SIGNED_FILE = "signed.sqlite"
 _DATABASE_FILE = "node.sqlite"
 _INNER_LOG_FILE = "inner.log"
 RETRY_TIMEOUT_S = 15.0
-"""So long a chain's endpoint or a signer may be away until the coordinator hears of it; it asks again later."""
+"""How long to retry an unreachable RPC endpoint or signer before refusing the request."""
 
 
 @contextmanager
 def open_node(config: NodeConfig) -> Iterator[Node]:
-    """The node of ``config``, ready to answer.
+    """Yield a node that is ready to handle requests, and close its database afterwards.
 
     Raises:
-        SetupError: a file that the configuration names is missing or wrong.
+        SetupError: A file named in the settings is missing or invalid.
     """
     deployment = read_deployment(config)
     clock = SystemClock()
@@ -54,10 +54,15 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
 
 
 def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: float = 0.0) -> Signer:
-    """The process that holds the key, where there is one; else the key in this process.
+    """Return a client of the signer process if one is configured, else an in-process signer.
+
+    Args:
+        config: The node's settings.
+        deployment: The contracts, which determine the EIP-712 domain.
+        retry_timeout_s: How long to retry while the signer process is unreachable.
 
     Raises:
-        SetupError: the key file is missing or wrong.
+        SetupError: The key file is missing or invalid.
     """
     if config.signer_socket is not None:
         return SocketSigner(config.address, config.signer_socket, retry_timeout_s)
@@ -67,14 +72,14 @@ def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: fl
 
 @contextmanager
 def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
-    """The signer of ``config`` with its key, its rules and its record.
+    """Yield the signer that the signer process serves: it holds the key and validates each message.
 
     Raises:
-        SetupError: a file that the configuration names is missing or wrong.
+        SetupError: A file named in the settings is missing or invalid.
     """
     deployment = read_deployment(config)
     key = read_key(config.key_file, config.wallet)
-    # Not in the state folder, to which those write who ask for signatures.
+    # Keep the log out of the state folder, which the signer's clients can write to.
     folder = config.state_folder if config.signer_socket is None else config.signer_socket.parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with SignatureLog(folder / _SIGNED_FILE) as database:
@@ -88,19 +93,25 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
 
 
 def build_inner_process(config: NodeConfig) -> InnerProcess:
-    """The network's inner tier."""
+    """Return the runner for the network's training and evaluation jobs."""
     log_file = config.state_folder / _INNER_LOG_FILE
     command = config.inner_command or INNER_COMMAND
     return InnerProcess(command, config.file, log_file, SystemClock(), config.state_folder / HEARTBEAT_FOLDER)
 
 
 def build_store(config: NodeConfig, grant: str) -> HttpStore:
-    """The hub's artifacts, in the name of a grant. Raises SetupError."""
+    """Return a client of the hub's artifact store that authenticates with a round's ``grant`` token."""
     return HttpStore(config.hub_url, grant, build_hub_transport(config), cache_url=config.cache_url)
 
 
 def build_hub_transport(config: NodeConfig) -> httpx.BaseTransport | None:
-    """Connections that believe the hub's own authority. No others do: it could vouch for any endpoint."""
+    """Return an HTTP transport that trusts the hub's private CA, or None if there is no such CA.
+
+    Use it only for the hub. Elsewhere, that CA would let the hub impersonate the RPC endpoint.
+
+    Raises:
+        SetupError: ``hub_ca_file`` is unreadable or contains no certificates.
+    """
     if config.hub_ca_file is None:
         return None
     try:
@@ -110,15 +121,15 @@ def build_hub_transport(config: NodeConfig) -> httpx.BaseTransport | None:
 
 
 def open_node_database(config: NodeConfig) -> NodeDatabase:
-    """The node's record, made if it is not there yet."""
+    """Open the node's SQLite database, creating it if needed."""
     return NodeDatabase(config.state_folder / _DATABASE_FILE)
 
 
 def read_deployment(config: NodeConfig) -> Deployment:
-    """The contracts that the node talks to.
+    """Load the addresses of the consortium's contracts from the deployment file.
 
     Raises:
-        SetupError: the deployment file is missing or wrong.
+        SetupError: The file is missing or invalid.
     """
     try:
         return Deployment.parse(read_text(config.deployment_file).encode())

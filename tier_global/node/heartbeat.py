@@ -1,7 +1,8 @@
-"""What a node last heard of each of its hospitals in an inner job: a file for each, in its state folder.
+"""The latest heartbeat of each hospital, stored as one file per site in the node's state folder.
 
-The process that reads them holds the signing key, and those that write them answer the hub. So a file is
-believed no further than its schema, and what is wrong with it is not quoted.
+The files are written by processes that handle the hub's messages, and read by the process that holds the
+signing key. They are therefore untrusted: they are validated against their schema, and validation errors are
+not quoted.
 """
 
 import logging
@@ -20,7 +21,14 @@ log = logging.getLogger("collegium.node")
 
 
 def save_heartbeats(out: Path, folder: Path) -> None:
-    """Keep the news among a job's results, if there are any. Never raises: no round depends on them."""
+    """Merge the heartbeats from an inner job's output into the stored ones.
+
+    Errors are logged and not raised, because no round depends on heartbeats.
+
+    Args:
+        out: The job's output folder.
+        folder: Where heartbeats are stored.
+    """
     try:
         for heartbeat in HEARTBEATS.validate_json(read_untrusted_file(out / HEARTBEATS_FILE)):
             folder.mkdir(mode=0o700, exist_ok=True)
@@ -33,7 +41,7 @@ def save_heartbeats(out: Path, folder: Path) -> None:
 
 
 def load_heartbeat(folder: Path, site: str) -> SiteHeartbeat | None:
-    """What was last heard of a site; None where nothing was, or it cannot be read."""
+    """Return a site's latest heartbeat, or None if it is missing or unreadable."""
     try:
         return SiteHeartbeat.model_validate_json(read_untrusted_file(folder / f"{site}.json"))
     except (OSError, ValidationError):
@@ -41,7 +49,11 @@ def load_heartbeat(folder: Path, site: str) -> SiteHeartbeat | None:
 
 
 def read_untrusted_file(path: Path) -> bytes:
-    """The first bytes of a file; follows no link, and waits for no pipe. Raises OSError."""
+    """Read up to 8 MiB of a file without following a symlink or blocking on a pipe.
+
+    Raises:
+        OSError: The file is unreadable or is a symlink.
+    """
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:
         return os.read(descriptor, min(_MAX_BYTES, os.fstat(descriptor).st_size))

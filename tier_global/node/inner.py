@@ -1,7 +1,7 @@
-"""Runs the network's inner tier as a process of its own, with a deadline, and leaves nothing of it behind.
+"""Runs the inner tier (``tier_local``) as a subprocess with a deadline.
 
-The command line is the one of ``tier_local``. The process gets a session of its own, so that all of it can be
-signalled; ``--exit-with-parent`` makes it follow this process into any death.
+The subprocess gets its own session, so that it can be killed together with its children.
+``--exit-with-parent`` makes it exit when this process dies, whatever the cause.
 """
 
 import json
@@ -31,8 +31,7 @@ from tier_global.node.heartbeat import read_untrusted_file, save_heartbeats
 _TERMINATE_TIMEOUT_S = 10.0
 _WAIT_STEP_S = 0.2
 _NICENESS_INCREMENT = 5
-"""The inner job computes for minutes. Everything else on the machine, above all what must answer Flower's
-heartbeats within 30 seconds, comes first."""
+"""Inner jobs compute for minutes and must not starve Flower's heartbeats, which time out after 30 s."""
 _EXIT_REFUSED = 3
 _EXIT_DEADLINE_PASSED = 4
 _NETWORK_POLICY_TIMEOUT_S = 60.0
@@ -43,7 +42,7 @@ _MAX_POLICY_BYTES = 1 << 16
 
 @dataclass(frozen=True)
 class TrainingResult:
-    """The network's one adapter file and its report, as bytes that nobody has checked yet."""
+    """The adapter file and report of a training job, not yet validated."""
 
     adapter: bytes
     report: bytes
@@ -51,33 +50,50 @@ class TrainingResult:
 
 @dataclass(frozen=True)
 class InnerJob:
-    """What an inner job starts from, and when it must be done."""
+    """The input files, output folder and deadline of a training or evaluation job."""
 
     spec: Path
     parent: Path
     out: Path
     deadline_unix_s: float
     purpose: str
-    """What the job is for. Asked again for the same, after a crash say, a deployed federation gives the job
-    that runs or is done, and does not do it twice."""
+    """Idempotency key. A deployed federation reuses a running or finished job with the same purpose, for example
+    after the node crashed.
+    """
     round_number: int
-    """The place in the learning rate's schedule: aborted rounds do not count."""
+    """Position in the learning rate schedule; aborted rounds do not count."""
     policy_digest: str
-    """The network's policy as it approved the task on chain; the hospitals refuse under any other."""
+    """The network policy with which the task was approved on chain. Hospitals refuse under any other."""
 
 
 class InnerTier(Protocol):
-    """Trains and evaluates adapters inside the network. Both raise InnerJobError."""
+    """Training and evaluation inside a network. Both methods may raise InnerJobError."""
 
     def train(self, job: InnerJob) -> TrainingResult:
-        """Train one adapter from the parent."""
+        """Train one adapter, starting from the job's parent."""
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
-        """Loss (nats per target token) of "parent" and of each candidate by name; NaN where there is none."""
+        """Evaluate the parent and the candidate adapters on the hospitals' data.
+
+        Args:
+            job: The task spec, parent and deadline.
+            candidates: Adapter files by name.
+
+        Returns:
+            Mean loss in nats per target token for "parent" and each candidate; NaN if there is none.
+        """
 
 
 class InnerProcess:
-    """The inner tier behind its command line."""
+    """``InnerTier`` that runs the inner tier's command line.
+
+    Args:
+        command: The program and its leading arguments.
+        network_file: The settings file with the ``network`` table.
+        log_file: Receives the subprocess's stdout and stderr.
+        clock: Time source for deadlines.
+        heartbeat_folder: Where to store the hospitals' heartbeats, or None to ignore them.
+    """
 
     def __init__(
         self,
@@ -107,10 +123,10 @@ class InnerProcess:
         return _parse_losses(_read_report(job.out), {"parent", *candidates})
 
     def network_policy(self) -> NetworkPolicy:
-        """What the network approves in its hospitals' names, as their policies are now.
+        """Return the network policy, derived from the hospitals' current policies.
 
         Raises:
-            SetupError: the network's file or a hospital's policy cannot be read.
+            SetupError: The network's settings or a hospital's policy cannot be read.
         """
         with tempfile.TemporaryDirectory() as folder:
             out = Path(folder)
@@ -126,7 +142,12 @@ class InnerProcess:
                 ) from error
 
     def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
-        """What the inner tier finds of its federation, and what the hospitals say to ``spec``."""
+        """Run the inner tier's health checks and return their results.
+
+        Args:
+            spec: A task to check against the hospitals' policies, or None.
+            must_run: Require the federation to be running.
+        """
         with tempfile.TemporaryDirectory() as folder:
             out = Path(folder)
             arguments = ["check", "--network", str(self._network_file), "--out", folder]
@@ -145,7 +166,14 @@ class InnerProcess:
                 ]
 
     def status(self, out: Path) -> NetworkStatus:
-        """Who is connected now, and when certificates end. Raises InnerJobError."""
+        """Return which sites are connected and when their certificates expire.
+
+        Args:
+            out: A folder for the subprocess's output.
+
+        Raises:
+            InnerJobError: The subprocess failed or wrote no valid status.
+        """
         arguments = ["status", "--network", str(self._network_file), "--out", str(out)]
         arguments += ["--exit-with-parent", str(os.getpid())]
         self._run_command("status", arguments, out, self._clock.now_unix_s() + _STATUS_TIMEOUT_S)
@@ -197,7 +225,7 @@ class InnerProcess:
         raise InnerJobError(f"the inner {job} job ended with exit code {exit_code}", failure.message)
 
     def _wait(self, process: subprocess.Popen[bytes], deadline_unix_s: float) -> int | None:
-        """The exit code, or None when the deadline came first. Does not reap the process."""
+        """Return the exit code, or None at the deadline. Does not reap the process."""
         while True:
             left_s = deadline_unix_s - self._clock.now_unix_s()
             exited = _exited(process)
@@ -206,9 +234,9 @@ class InnerProcess:
             self._clock.sleep(min(left_s, _WAIT_STEP_S))
 
     def _terminate(self, process: subprocess.Popen[bytes]) -> None:
-        """Stop what is left of the process's group, ask first, then force; only then reap the process.
+        """Stop the process group with SIGTERM, then SIGKILL, and only then reap the process.
 
-        While it is not reaped, nobody else can get its process id, so that the signals cannot hit strangers.
+        An unreaped process keeps its PID, so the signals cannot hit an unrelated process.
         """
         if _exited(process) is None:
             os.killpg(process.pid, signal.SIGTERM)
@@ -218,7 +246,7 @@ class InnerProcess:
 
 
 def _exited(process: subprocess.Popen[bytes]) -> int | None:
-    """The exit code of a process that has ended, and None of one that runs; the process stays unreaped."""
+    """Return the exit code without reaping the process, or None if it is still running."""
     status = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
     if status is None:
         return None
@@ -237,7 +265,7 @@ def _read_report(out: Path) -> bytes:
 
 
 class _Failure(BaseModel):
-    """Why the inner tier has no result; the rule's name alone is for the hub's eyes."""
+    """The inner tier's ``failure.json``. Only ``rule`` may be sent to the hub."""
 
     model_config = ConfigDict(frozen=True)
 

@@ -1,12 +1,11 @@
-"""A network's node: checks what it is asked against the chain, has the network do it, signs the answer.
+"""A network's node: validates each request against the chain, runs the job and signs the reply.
 
-The coordinator is not trusted. Phase, draw, parent, context, deadline and the proposals' digests come from
-the chain; what the hub's store gives are only bytes, and they must have the digests that the chain names.
-Everything that leaves the node is in its record before it leaves, and a question asked again is answered
-from there.
+The coordinator is not trusted. Phase, draw, parent, context, deadline and proposal digests are read from the
+chain, and files from the hub must match the digests on chain. Every result is stored in the node's database
+before it is sent, and a repeated request gets the stored result.
 
-Not here: Flower (``client_app``), the checks (``rounds.checks``), the inner work (``inner``), and the
-arithmetic of scores (``scoring``).
+See ``rounds.checks`` for the validation, ``inner`` for the jobs, ``rounds.scoring`` for the scores, and
+``supernode.client_app`` for the connection to Flower.
 """
 
 import logging
@@ -72,7 +71,7 @@ log = logging.getLogger("collegium.node")
 
 @dataclass(frozen=True)
 class _StageContext:
-    """What a stage's work starts from."""
+    """The inputs of one stage's work."""
 
     stage: Stage
     request: WorkRequest
@@ -85,7 +84,17 @@ class _StageContext:
 
 
 class Node:
-    """One node, for as long as one request takes; what must last is in the record and the round's folder."""
+    """Handles the coordinator's requests. All lasting state is in the database and the state folder.
+
+    Args:
+        signer: Signs the node's messages.
+        chain: The node's own view of the chain.
+        inner: Runs training and evaluation in the network.
+        store_factory: Returns a client of the hub's artifact store for a grant token.
+        database: Stores results and failures.
+        state_folder: Holds the files of open rounds.
+        clock: Time source.
+    """
 
     def __init__(
         self,
@@ -97,7 +106,6 @@ class Node:
         state_folder: Path,
         clock: Clock,
     ) -> None:
-        """``store_factory`` gives the hub's store for a grant."""
         self._signer = signer
         self._address = signer.node
         self._checks = NodeChecks(self._address, chain, clock)
@@ -108,7 +116,7 @@ class Node:
         self._clock = clock
 
     def handle(self, request: Request) -> Reply:
-        """Answer one request; what goes wrong becomes a refusal with a code and a sentence."""
+        """Handle one request. Expected failures are returned as a ``RefusalReply``, not raised."""
         try:
             reply = self._dispatch(request)
         except (NodeRefusalError, ProtocolError) as error:
@@ -122,7 +130,7 @@ class Node:
             reason = "a file of the round could not be fetched from the hub, or stored there"
             return self._refuse(request, "hub_unavailable", reason, f"{reason}: {error}")
         except (OSError, sqlite3.Error) as error:
-            # Its disk is full, say, or was not there for a moment. The text names paths, and stays here.
+            # A full or missing disk, for example. The error's text contains paths, so it stays local.
             reason = "the node failed; its own log says why"
             return self._refuse(request, "node_failed", reason, f"{type(error).__name__}: {error}")
         with _ignore_database_errors():
@@ -145,12 +153,12 @@ class Node:
                 return self._attest(request)
 
     def _refuse(self, request: Request, code: str, reason: str, detail: str) -> RefusalReply:
-        """What the hub is told; the detail stays here, for the operator."""
+        """Build a refusal for the hub. ``detail`` is only logged and stored, for the operator."""
         stage = Stage(request.stage)
         log.warning(
             "%s, round %d of task %d, refused (%s): %s", stage, request.round, request.task, code, detail
         )
-        # Not what is wrong with the question.
+        # Store only the node's own failures, not invalid requests.
         if AbsenceReason.from_code(code) is not AbsenceReason.REFUSED:
             with _ignore_database_errors():
                 self._database.record_failure(request.task, request.round, stage, code, detail)
@@ -165,7 +173,7 @@ class Node:
     def _stage_context(
         self, request: WorkRequest, view: RoundView, folder: RoundFolder
     ) -> Iterator[_StageContext]:
-        """The round's spec and parent, while no other process does this stage."""
+        """Lock the stage against other processes, and load the round's spec and parent."""
         stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
         deadline_unix_s = self._checks.work_deadline_unix_s(view)
         with folder.stage_lock(stage, deadline_unix_s, self._clock):
@@ -182,13 +190,13 @@ class Node:
             parent=work.folder.files.path(work.parent.digest),
             out=out,
             deadline_unix_s=work.deadline_unix_s,
-            # The same whenever this node does this stage of this round.
+            # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
             round_number=self._checks.scheduled_round(task),
             policy_digest=self._checks.approved_policy_digest(task),
         )
 
-    # Who the node is
+    # Identification
 
     def _identify(self, request: IdentifyRequest) -> IdentifyReply:
         return IdentifyReply(
@@ -279,7 +287,8 @@ class Node:
         started_unix_s = self._clock.now_unix_s()
         withheld = sum(entry.sentinel_micronats == UNAVAILABLE_SCORE for entry in entries)
         if withheld and not is_majority(len(entries) - withheld, len(work.view.proposers)):
-            # A score compares a proposal with the others. The hub must not pick a few for this voter to see.
+            # Scores are relative to the other proposals, so the hub must not select which ones this voter
+            # sees.
             log.warning("the hub served too few of the round's adapters; this vote scores none of them")
             scored = Vote((UNAVAILABLE_SCORE,) * len(entries), {})
         else:
@@ -303,7 +312,7 @@ class Node:
         )
 
     def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> dict[str, float]:
-        """Losses of the parent and of the candidates, by digest, from one inner job."""
+        """Run one inner job and return the losses of the parent and the candidates, by digest."""
         digests = {each.name: each.digest for each in candidates if each.digest != work.parent.digest}
         with work.folder.work_folder(work.stage) as scratch:
             paths = {name: work.folder.files.path(digest) for name, digest in digests.items()}
@@ -344,7 +353,7 @@ class Node:
         started_unix_s, request, parent_digest = self._clock.now_unix_s(), work.request, work.parent.digest
         _require_final_weights(work.spec, work.view)
         accepted = [proposal for proposal in work.view.proposals if proposal.accepted]
-        # The file stays: it is the next round's parent.
+        # Keep the file: it is the next round's parent.
         digest = write_next_parent(work.folder.files, work.spec, parent_digest, accepted)
         losses_nats: Mapping[str, float] = self._database.losses_nats(request.task, request.round)
         if not {parent_digest, digest} <= losses_nats.keys():
@@ -363,7 +372,7 @@ class Node:
 
 @contextmanager
 def _ignore_database_errors() -> Iterator[None]:
-    """What is written for people only keeps no answer back."""
+    """Log database errors instead of raising, so that bookkeeping never blocks a reply."""
     try:
         yield
     except sqlite3.Error as error:
@@ -391,7 +400,7 @@ def _require_final_weights(spec: TaskSpec, view: RoundView) -> None:
 
 
 def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:
-    """Give the hub what is behind a seal."""
+    """Upload the adapter and report of a sealed proposal to the hub."""
     if not files.has(stored.opening.adapter_digest):
         raise NodeRefusalError(
             "adapter_lost", "this node has signed a proposal but no longer holds its adapter"
@@ -401,6 +410,6 @@ def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:
 
 
 def _work_reply_fields(request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
-    """The fields that all replies after work have."""
+    """Return the fields common to every ``WorkReply``."""
     transferred = {"fetched_bytes": files.fetched_bytes, "stored_bytes": files.stored_bytes}
     return {"task": request.task, "round": request.round, **transferred}

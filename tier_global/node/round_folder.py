@@ -1,7 +1,7 @@
-"""A node's folder of one round: files by digest, work of the inner jobs, a lock for each stage.
+"""A node's working folder for one round: files by digest, inner job output, and stage locks.
 
-Folders of earlier rounds of the same task are removed when a new round's work begins; a task has one open
-round at a time.
+A task has one open round at a time, so the folders of its earlier rounds are deleted when work on a new round
+begins.
 """
 
 import shutil
@@ -21,7 +21,14 @@ _FILES = "files"
 
 
 class RoundFolder:
-    """The files of one (task, round) under the node's state folder."""
+    """The folder of one round under the node's state folder.
+
+    Args:
+        state_folder: The node's state folder.
+        task: The task's number.
+        round_number: The round's number within the task.
+        store: Where missing files are downloaded from.
+    """
 
     def __init__(self, state_folder: Path, task: int, round_number: int, store: Store) -> None:
         self._rounds = state_folder / "rounds"
@@ -31,7 +38,7 @@ class RoundFolder:
         self.files = RoundFiles(self.path / _FILES, store)
 
     def prune_earlier_rounds(self, digests: Collection[str]) -> None:
-        """Remove the folders of this task's earlier rounds, but keep some of their files."""
+        """Delete the task's earlier round folders, after moving the files with these digests here."""
         for folder in self._rounds.glob(f"{self._task}-*"):
             _, _, number = folder.name.partition("-")
             if number.isdecimal() and int(number) < self._round:
@@ -42,7 +49,7 @@ class RoundFolder:
 
     @contextmanager
     def work_folder(self, stage: Stage) -> Iterator[Path]:
-        """A fresh folder for one inner job, removed afterwards, as is what a killed one left behind."""
+        """Yield a temporary folder for one inner job, after deleting leftovers of the same stage."""
         prefix = f"{stage}-"
         for stale in self.path.glob(f"{prefix}*"):
             if stale.is_dir():
@@ -55,12 +62,17 @@ class RoundFolder:
 
     @contextmanager
     def stage_lock(self, stage: Stage, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
-        """Be the only process that does this stage of this round; wait for another one until the deadline.
+        """Hold an exclusive inter-process lock on one stage of this round.
 
-        The operating system lets go of the lock when its holder dies, however it dies.
+        The operating system releases the lock when its holder dies.
+
+        Args:
+            stage: The stage to lock.
+            deadline_unix_s: When to stop waiting for the lock.
+            clock: Time source.
 
         Raises:
-            NodeRefusalError: another process still held the lock at the deadline.
+            NodeRefusalError: Another process still held the lock at the deadline (code ``busy``).
         """
         with (self.path / f"{stage}.lock").open("a") as file:
             while not try_lock(file):

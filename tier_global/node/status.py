@@ -1,4 +1,4 @@
-"""What there is to say about a node, for its operator."""
+"""The data behind ``collegium node status``."""
 
 from pydantic import BaseModel, ConfigDict
 
@@ -13,7 +13,7 @@ from tier_global.rounds.stages import Stage
 
 
 class ReplySummary(BaseModel):
-    """One thing that the node has signed."""
+    """A proposal, vote or attestation that the node has stored."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -24,7 +24,7 @@ class ReplySummary(BaseModel):
 
 
 class FailureSummary(BaseModel):
-    """What keeps the node from its part in a stage of a round, or kept it: ``reason`` is for its operator."""
+    """Why the node failed in one stage of a round. ``reason`` is for its operator only."""
 
     model_config = ConfigDict(frozen=True, from_attributes=True)
 
@@ -37,21 +37,18 @@ class FailureSummary(BaseModel):
 
 
 class RefusedBundle(BaseModel):
-    """An app bundle that came with messages and is not among the allowed ones."""
+    """An app bundle that the hub used and that is not in ``allowed_bundles``."""
 
     model_config = ConfigDict(frozen=True)
 
     digest: Digest
     messages: int
     refused_at: str
-    """When the last of the messages came."""
+    """When the last message with this bundle arrived."""
 
 
 class NodeStatus(BaseModel):
-    """The node, and the chain's opinion of it in a sentence.
-
-    In order of time: its answers, what it did not do and why, and the refused bundles.
-    """
+    """A node's identity, its registration on chain, and its history, oldest entries first."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -65,11 +62,11 @@ class NodeStatus(BaseModel):
 
 
 def read_status(config: NodeConfig) -> NodeStatus:
-    """Look at the node's files and at the chain.
+    """Collect the node's status from its database and from the chain.
 
     Raises:
-        SetupError: the key or the deployment file is missing or wrong.
-        NodeRefusalError: the process with the key gives no answer.
+        SetupError: The key or deployment file is missing or invalid.
+        NodeRefusalError: The signer process is unreachable.
     """
     signer = build_signer(config, read_deployment(config)).address()
     with open_node_database(config) as database:

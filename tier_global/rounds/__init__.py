@@ -1,1 +1,1 @@
-"""What node, signer and coordinator all know of a round: stages, requests, checks, scores."""
+"""Round logic shared by node, signer and coordinator: stages, messages, checks and scoring."""

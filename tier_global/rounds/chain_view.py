@@ -1,4 +1,4 @@
-"""A node's own reading of the chain: ``contracts.protocol.views`` at its own endpoint, and its approvals' events."""
+"""A node's read-only view of the contracts, through its own RPC endpoint."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,30 +17,36 @@ from tier_global.errors import ChainUnavailableError, NodeRefusalError
 
 _T = TypeVar("_T")
 _ALL_BLOCKS = 1 << 40
-"""A node's own endpoint gives one node's approvals of all time at once."""
+"""Block range per log query: unlimited, because one node has few approvals."""
 
 
 class ChainView(Protocol):
-    """What a node asks the chain. Every method may raise ChainUnavailableError."""
+    """The chain state that a node reads. Every method may raise ChainUnavailableError."""
 
     def round(self, task: int, round_number: int) -> RoundView:
-        """One round; phase NONE when it was never requested."""
+        """Return a round's state. Its phase is NONE if the round was never requested."""
 
     def task(self, task: int) -> TaskView:
-        """One task. Raises NodeRefusalError when there is none."""
+        """Return a task's state; raise NodeRefusalError if the task does not exist."""
 
     def approved_policy_digest(self, task: int, node: str) -> str:
-        """The policy that the node's newest approval of a task names. Raises NodeRefusalError without one."""
+        """Return the policy digest in the node's latest approval; raise NodeRefusalError if none."""
 
     def node(self, address: str) -> NodeView:
-        """One node."""
+        """Return a node's entry in the Registry contract."""
 
     def clock_ahead_s(self) -> float:
-        """How far this machine's clock is ahead of the chain's; negative: behind it."""
+        """Return how many seconds the local clock is ahead of the chain's (negative if behind)."""
 
 
 class JsonRpcChainView:
-    """The chain through one RPC endpoint, which is asked again for ``retry_timeout_s`` when it gives no answer."""
+    """``ChainView`` over JSON-RPC.
+
+    Args:
+        rpc_url: The endpoint's URL.
+        deployment: The chain ID and contract addresses.
+        retry_timeout_s: How long to retry while the endpoint does not respond.
+    """
 
     def __init__(self, rpc_url: str, deployment: Deployment, retry_timeout_s: float = 0.0) -> None:
         self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
@@ -55,7 +61,7 @@ class JsonRpcChainView:
             try:
                 return self._views.task(task)
             except ContractRevertError as error:
-                # Not every endpoint says why.
+                # Not every endpoint returns the revert reason.
                 if error.reason == "TaskUnknown" or task > self._views.read(int, "Tasks", "taskCount"):
                     raise NodeRefusalError("no_task", f"there is no task {task} on chain") from error
                 raise
@@ -68,7 +74,7 @@ class JsonRpcChainView:
                 self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS
             ):
                 if logs:
-                    # By the order of the chain: an endpoint may give them in any.
+                    # An endpoint may return logs in any order.
                     event = LogDecoder({"Tasks": self._deployment.tasks}).decode(max(logs, key=_position))
                     if not isinstance(event, Approved):
                         raise ChainError("the RPC endpoint returned a log that was not requested")
@@ -83,14 +89,24 @@ class JsonRpcChainView:
             return self.rpc.clock_ahead_s()
 
     def read(self, kind: type[_T], contract: ContractName, function: str, *arguments: object) -> _T:
-        """Any view, as ``kind``. Raises ChainUnavailableError."""
+        """Call any view function of the contracts.
+
+        Args:
+            kind: The type to decode the result into.
+            contract: The contract's name.
+            function: The view function's name.
+            *arguments: The function's arguments.
+
+        Raises:
+            ChainUnavailableError: The call failed or its result cannot be decoded.
+        """
         with translate_chain_errors():
             return self._views.read(kind, contract, function, *arguments)
 
 
 @contextmanager
 def translate_chain_errors() -> Iterator[None]:
-    """In the block, what goes wrong with the chain is ChainUnavailableError."""
+    """Re-raise RPC and decoding errors in the block as ChainUnavailableError."""
     try:
         yield
     except (ChainError, InvalidLogError, InvalidViewError) as error:

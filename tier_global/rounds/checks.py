@@ -1,4 +1,4 @@
-"""What a node checks before it works: the round on chain, its own role, its approval and the time."""
+"""A node's checks before it acts on a request: phase, role, approval, signing key and deadline."""
 
 import logging
 from collections.abc import Sequence
@@ -13,19 +13,28 @@ from tier_global.rounds.exchange import Request
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 HOLD_S = 20.0
-"""How long a request that comes one phase too early is held back. It may come early on purpose: a node
-that is already waiting answers the moment the phase begins. Not longer: the node is deaf meanwhile."""
+"""How long a node holds a request that arrives one phase early.
+
+The coordinator sends some requests early so that the node replies as soon as the phase begins. The limit is
+short because the node handles no other request meanwhile.
+"""
 DELIVERY_MARGIN_S = 15.0
-"""What an answer needs to reach the chain before the phase's deadline; work ends that much earlier."""
+"""Time reserved before a phase's deadline for the reply to reach the chain."""
 DELIVERY_MARGIN_SHARE = 0.2
-"""The margin is at most this share of the time that is left, so that short phases keep time for the work."""
+"""Cap on the margin as a fraction of the remaining time, so that short phases leave time to work."""
 _CHAIN_POLL_S = 0.3
 
 log = logging.getLogger("collegium.node")
 
 
 class NodeChecks:
-    """The checks of one node against its own view of the chain. Each raises NodeRefusalError with its code."""
+    """One node's checks against its own view of the chain. A failed check raises NodeRefusalError.
+
+    Args:
+        address: The node's address.
+        chain: The node's view of the chain.
+        clock: Time source.
+    """
 
     def __init__(self, address: str, chain: ChainView, clock: Clock) -> None:
         self._address = address
@@ -34,7 +43,11 @@ class NodeChecks:
         self._is_clock_off = False
 
     def await_phase(self, request: Request, stage: Stage) -> RoundView:
-        """The round, once it is in the stage's phase; waits up to HOLD_S while it is in the phase before."""
+        """Return the round once it is in the stage's phase, waiting up to ``HOLD_S`` if that is next.
+
+        Raises:
+            NodeRefusalError: With code ``too_early``, ``wrong_phase`` or ``too_late``.
+        """
         wanted = STAGE_PHASES[stage]
         hold_until_s = self._clock.monotonic_s() + HOLD_S
         while True:
@@ -51,12 +64,12 @@ class NodeChecks:
             self._clock.sleep(_CHAIN_POLL_S)
 
     def require_in_time(self, view: RoundView) -> None:
-        """Refuse what would come after the phase's deadline, by the chain's clock."""
+        """Refuse if the current phase's deadline has passed by the chain's clock."""
         if self._clock.now_unix_s() > self._deadline_here_unix_s(view):
             raise NodeRefusalError("too_late", f"the deadline of phase {view.phase.label} has passed")
 
     def require_signing_key(self, key_address: str) -> None:
-        """Refuse to work with a key that is not this node's any more: what it signs, the chain refuses."""
+        """Refuse if the key is not the node's registered signer; the chain would reject its signatures."""
         signer = self._chain.node(self._address).signer
         if signer != key_address:
             raise NodeRefusalError(
@@ -64,14 +77,14 @@ class NodeChecks:
             )
 
     def require_drawn(self, drawn: Sequence[str], role: str) -> None:
-        """Refuse work in a role for which this node was not drawn."""
+        """Refuse unless this node is among ``drawn``. ``role`` is used in the error message."""
         if self._address not in drawn:
             raise NodeRefusalError("not_drawn", f"{self._address} is not a {role} of this round")
 
     def approved_spec_digest(self, task: int) -> str:
-        """The digest of the task's spec, if this node has approved the terms that name it.
+        """Return the digest of the task's spec, or refuse if this node has not approved the task.
 
-        The chain takes an approval only with the digest of all terms, and terms never change.
+        An approval covers the digest of all terms, including the spec's digest, and terms never change.
         """
         view = self._chain.task(task)
         if self._address not in view.approved:
@@ -79,21 +92,21 @@ class NodeChecks:
         return view.terms.spec_digest
 
     def approved_policy_digest(self, task: int) -> str:
-        """The network's policy as this node approved the task with it."""
+        """Return the digest of the network policy with which this node approved the task."""
         return self._chain.approved_policy_digest(task, self._address)
 
     def scheduled_round(self, task: int) -> int:
-        """Which of the terms' rounds is being played; a round's own number counts the aborted ones too."""
+        """Return the open round's 1-based position in the training schedule, ignoring aborted rounds."""
         return self._chain.task(task).rounds_played + 1
 
     def work_deadline_unix_s(self, view: RoundView) -> float:
-        """When, by this machine's clock, work must be done so that the answer gets to the chain in time."""
+        """Return the local time by which work must finish for the reply to reach the chain in time."""
         deadline_unix_s = self._deadline_here_unix_s(view)
         left_s = deadline_unix_s - self._clock.now_unix_s()
         return deadline_unix_s - min(DELIVERY_MARGIN_S, DELIVERY_MARGIN_SHARE * left_s)
 
     def _deadline_here_unix_s(self, view: RoundView) -> float:
-        """What this machine's clock shows when the chain's shows the deadline."""
+        """Convert the phase's deadline from the chain's clock to the local clock."""
         ahead_s = self._chain.clock_ahead_s()
         was_off, self._is_clock_off = self._is_clock_off, abs(ahead_s) > CLOCK_SKEW_WARNING_S
         if self._is_clock_off and not was_off:

@@ -1,7 +1,7 @@
-"""What the coordinator asks a node and what the node answers: typed, and free of Flower.
+"""The requests that the coordinator sends to nodes, and their replies, as pydantic models.
 
-No file travels with them. The chain and the signed messages name files by their digests; a node fetches and
-stores them at the hub, with the ``grant`` that comes with a question.
+Messages carry no files. Files are identified by digest, and a node downloads and uploads them at the hub with
+the ``grant`` token in the request.
 """
 
 from collections.abc import Mapping
@@ -25,7 +25,7 @@ from contracts.sanitize import sanitize_line
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
-"""For a person to read. They go into logs and onto pages."""
+"""Human-readable text, sanitized because it appears in logs and on the dashboard."""
 ByteCount = Annotated[int, Field(ge=0, le=1 << 50)]
 Seconds = Annotated[Mapping[Code, Annotated[float, Field(allow_inf_nan=False)]], Field(max_length=32)]
 
@@ -39,55 +39,55 @@ class _Exchange(BaseModel):
 
 class _WorkRequest(_Exchange):
     grant: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_\-]{1,200}$"), Field(repr=False)]
-    """A token of the hub's for the round's files."""
+    """A token that gives access to the round's files at the hub."""
 
 
 class WorkReply(_Exchange):
-    """An answer, and what the node says that it moved for it."""
+    """Base of replies that involve file transfers; the byte counts are self-reported by the node."""
 
     fetched_bytes: ByteCount = 0
     stored_bytes: ByteCount = 0
 
 
 class IdentifyRequest(_Exchange):
-    """Who are you? ``challenge`` is random, so that an answer cannot be a copy of an old one."""
+    """Request to prove the node's identity. The random ``challenge`` prevents replay."""
 
     stage: Literal["identify"] = "identify"
     challenge: Digest
 
 
 class TrainRequest(_WorkRequest):
-    """Train one adapter from the parent."""
+    """Request to train one adapter from the round's parent."""
 
     stage: Literal["train"] = "train"
 
 
 class OpenRequest(_WorkRequest):
-    """Open the seal, for a hub that cannot."""
+    """Request to open the node's sealed proposal, sent when the hub cannot open it."""
 
     stage: Literal["open"] = "open"
 
 
 class CommitRequest(_WorkRequest):
-    """Score the round's proposals."""
+    """Request to score the round's proposals and commit to the scores."""
 
     stage: Literal["commit"] = "commit"
 
 
 class RevealRequest(_Exchange):
-    """Open the commitment."""
+    """Request to reveal the committed scores."""
 
     stage: Literal["reveal"] = "reveal"
 
 
 class AttestRequest(_WorkRequest):
-    """Attest the aggregate."""
+    """Request to compute the round's aggregate and attest to it."""
 
     stage: Literal["attest"] = "attest"
 
 
 class IdentifyReply(_Exchange):
-    """The node's account, and its signing key's signature of ``build_identity_text``."""
+    """The node's address, and its signature over the text from ``build_identity_text``."""
 
     stage: Literal["identify"] = "identify"
     node: Address
@@ -95,7 +95,10 @@ class IdentifyReply(_Exchange):
 
 
 class TrainReply(WorkReply):
-    """One signed seal, whose files are stored; they and its opening are for the hub alone in Training."""
+    """A signed, sealed proposal whose files have been uploaded.
+
+    Only the hub may see the opening and the files until the Training phase ends.
+    """
 
     stage: Literal["train"] = "train"
     proposal: Proposal
@@ -105,7 +108,7 @@ class TrainReply(WorkReply):
 
 
 class OpenReply(WorkReply):
-    """What is behind a seal; its files are stored."""
+    """The digests behind a sealed proposal whose files have been uploaded."""
 
     stage: Literal["open"] = "open"
     opening: Opening
@@ -121,7 +124,7 @@ class CommitReply(WorkReply):
 
 
 class RevealReply(_Exchange):
-    """The scores behind the commitment."""
+    """The scores and salt behind a commitment."""
 
     stage: Literal["reveal"] = "reveal"
     reveal: Reveal
@@ -137,7 +140,7 @@ class AttestReply(WorkReply):
 
 
 class RefusalReply(_Exchange):
-    """The node did not do what it was asked, and why."""
+    """A node's refusal of a request, with a machine-readable code and a reason."""
 
     stage: Literal["refusal"] = "refusal"
     code: Code
@@ -156,7 +159,7 @@ Reply = Annotated[
 
 
 def get_sender(reply: Reply) -> str | None:
-    """The node that a reply says it is from, None of a refusal."""
+    """Return the node address that a reply claims to be from, or None for a refusal."""
     match reply:
         case IdentifyReply(node=node):
             return node
@@ -174,6 +177,14 @@ def get_sender(reply: Reply) -> str | None:
 
 
 def build_identity_text(chain_id: int, node: str, task: int, round_number: int, challenge: str) -> str:
-    """What a node signs (EIP-191) to say who it is in one round of one chain."""
+    """Build the text that a node signs (EIP-191) to prove its identity in one round.
+
+    Args:
+        chain_id: The chain's ID.
+        node: The node's address.
+        task: The task's number.
+        round_number: The round's number within the task.
+        challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+    """
     place = f"round {round_number} of task {task} on chain {chain_id}"
     return f"Collegium: node {node} answers {challenge} in {place}"

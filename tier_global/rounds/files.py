@@ -1,7 +1,7 @@
-"""The files of a round, in a folder by their digests; what is missing is fetched from the hub's store.
+"""A local content-addressed cache of a round's files, backed by the hub's artifact store.
 
-A file is held against its digest when it is first used, so nobody who passes it on is trusted. Adapters are
-checked and folded from their files; only what ``keep`` is given is in memory whole.
+Each file is verified against its digest on first use, so the hub and any cache need not be trusted. Adapters
+are validated and aggregated from disk; only data passed to ``write_bytes`` is held in memory in full.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,25 +20,38 @@ from contracts.task.parent import Parent, open_parent
 
 MAX_ARTIFACT_BYTES = 1 << 30
 _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
-"""What says something of the file; other refusals are about who asks, or when."""
+"""Refusals that concern the file itself, as opposed to the caller or the timing."""
 
 
 class Store(Protocol):
-    """Artifacts by digest. Every method may raise HubUnavailableError, HubRejectedError or OSError."""
+    """Content-addressed artifact store. Every method may raise HubUnavailable, HubRefused or OSError."""
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
-        """Put the artifact at ``file``, whole and checked; what broke off goes on."""
+        """Download an artifact and verify its digest, resuming an interrupted download.
+
+        Args:
+            digest: The artifact's SHA-256.
+            file: The destination, which appears only when it is complete.
+            max_bytes: Larger artifacts are refused.
+        """
 
     def upload(self, digest: str, file: Path) -> None:
-        """Store a file, unless it is there; what broke off goes on."""
+        """Upload a file unless the store already has it, resuming an interrupted upload."""
 
 
 class RoundFileMissingError(HubRejectedError):
-    """The store has no file with the digest."""
+    """The store cannot provide a file with the requested digest."""
 
 
 class RoundFiles:
-    """Whatever needs a file may raise RoundFileMissingError, and as ``Store``."""
+    """A folder of files named by digest, downloaded on demand.
+
+    Methods that read a file may raise RoundFileMissingError and the errors of ``Store``.
+
+    Args:
+        folder: The local folder, created if missing.
+        store: Where files are downloaded from and uploaded to.
+    """
 
     def __init__(self, folder: Path, store: Store) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -49,14 +62,14 @@ class RoundFiles:
         self.fetched_bytes = self.stored_bytes = 0
 
     def has(self, digest: str) -> bool:
-        """Whether the file is here, and its bytes have not gone bad."""
+        """Return whether the file exists locally and matches its digest."""
         path = self._folder / digest
         if digest not in self._checked and path.exists() and file_digest(path) == digest:
             self._checked.add(digest)
         return digest in self._checked
 
     def path(self, digest: str, max_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
-        """Where the file is, once it is here."""
+        """Return a file's local path, downloading it first if needed and at most ``max_bytes`` large."""
         path = self._folder / digest
         if not self.has(digest):
             try:
@@ -72,27 +85,32 @@ class RoundFiles:
         return path
 
     def spec(self, digest: str) -> TaskSpec:
-        """A task's spec. Raises InvalidTaskSpecError."""
+        """Load the task spec with this digest; raise InvalidTaskSpec if it is invalid."""
         return TaskSpec.parse(self.path(digest, MAX_SPEC_BYTES).read_bytes())
 
     def parent(self, spec: TaskSpec, digest: str) -> Parent:
-        """A round's parent. Raises InvalidAdapterError."""
+        """Open the parent with this digest; raise InvalidAdapter if it does not fit the spec."""
         return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
     def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
-        """A proposal's tensors. Raises InvalidAdapterError."""
-        # As large as the hub takes it from a proposer: what is no adapter is seen to be none.
+        """Open a proposal's tensors; raise InvalidAdapter if they do not match the manifest."""
+        # Allow the size that the hub accepts from a proposer, so that a non-adapter counts as broken, not
+        # missing.
         return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
 
     def write_bytes(self, data: bytes) -> str:
-        """Put bytes here that could not be made again, durably; their digest."""
+        """Durably store data that cannot be recomputed, and return its digest."""
         digest = sha256_digest(data)
         atomic_write(self._folder / digest, data, is_private=True)
         self._checked.add(digest)
         return digest
 
     def write_adapter(self, manifest: Manifest, tensors: Iterable[NamedTensor]) -> str:
-        """Put the canonical file of tensors here; its digest. Raises InvalidAdapterError."""
+        """Write tensors as a canonical adapter file and return its digest.
+
+        Raises:
+            InvalidAdapter: The tensors do not match the manifest or are not finite.
+        """
         temporary = partial_path(self._folder / "new")
         try:
             write_tensors(manifest, tensors, temporary)
@@ -106,18 +124,18 @@ class RoundFiles:
         return digest
 
     def upload(self, digest: str) -> None:
-        """Have the store hold a file that is here."""
+        """Upload a local file to the store."""
         self._store.upload(digest, self._folder / digest)
         self.stored_bytes += (self._folder / digest).stat().st_size
 
     def remove_partial(self) -> None:
-        """Remove what a killed process was writing."""
+        """Delete partial files left by a killed process."""
         for path in self._folder.glob(f"{PARTIAL_PREFIX}*"):
             path.unlink(missing_ok=True)
 
     @contextmanager
     def scratch(self) -> Iterator[None]:
-        """The files that ``write`` adds in the block go at its end."""
+        """Delete, at the end of the block, the files that ``write_adapter`` created in it."""
         self._written.clear()
         try:
             yield

@@ -1,4 +1,4 @@
-"""The orchestrator's REST API as nodes and coordinators use it: rounds, artifacts, signed messages."""
+"""The parts of the hub's REST API that nodes and coordinators use: rounds, artifacts, messages."""
 
 import logging
 from collections.abc import Mapping, Sequence
@@ -37,17 +37,17 @@ from contracts.task import MAX_SPEC_BYTES
 from tier_global.rounds.files import Store
 
 NodeMessage = Approval | Revocation | Rotation
-"""What a node says outside rounds."""
+"""A signed message of a node that does not belong to a round."""
 _TIMEOUT_S = 20.0
 _UPLOAD_TIMEOUT_S = 120.0
-"""The hub is silent while it checks a whole upload and hands it on to its store."""
+"""Long, because the hub sends nothing while it verifies and stores a finished upload."""
 _MIN_CACHE_BYTES_PER_S = 2e6
 
 log = logging.getLogger("collegium.node")
 
 
 class NodeAbsence(BaseModel):
-    """What keeps a node from answering, and since when."""
+    """Why a node has not replied, and since when."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -57,49 +57,81 @@ class NodeAbsence(BaseModel):
 
 
 class Hub(Store, Protocol):
-    """What the coordinator asks the orchestrator. Every method may raise HubUnavailableError or HubRejectedError."""
+    """The hub as the coordinator uses it. Every method may raise HubUnavailable or HubRefused."""
 
     def round(self, task: int, round_number: int) -> RoundResponse:
-        """The round as it stands."""
+        """Return a round's current state as the hub has indexed it."""
 
     def spec_digest(self, task: int) -> str:
-        """The digest of the task's spec."""
+        """Return the digest of the task's spec."""
 
     def signers(self) -> Mapping[str, str]:
-        """Signing key address by node address."""
+        """Return the address of the signing key for each node address."""
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
-        """Whether the chain would take a signature over a digest as the node's signing key's."""
+        """Return whether the contracts would accept a signature as the node's.
+
+        Args:
+            node: The node's address.
+            digest: The signed 32-byte digest, as 0x-prefixed hex.
+            signature: The signature, as 0x-prefixed hex.
+        """
 
     def has_artifact(self, digest: str) -> bool:
-        """Whether the store has it."""
+        """Return whether the hub's store has the artifact."""
 
     def grant(self, task: int, round_number: int, node: str) -> str:
-        """A token with which a drawn node moves the round's files; the node's last one ends."""
+        """Issue a token for a round's files to a drawn node, revoking the node's previous one.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            node: The node's address.
+        """
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        """Hand in a signed proposal; the hub keeps the opening, and sends it in its phase."""
+        """Submit a sealed proposal.
+
+        Args:
+            proposal: The sealed proposal.
+            signature: The node's EIP-712 signature over it.
+            opening: The digests behind the seal. The hub keeps them secret until the Opening phase.
+        """
 
     def open(self, opening: Opening) -> None:
-        """Hand in the digests behind a seal."""
+        """Submit the digests behind a sealed proposal."""
 
     def commit(self, commit: Commit, signature: str) -> None:
-        """Hand in a signed commitment."""
+        """Submit a signed commitment to scores."""
 
     def reveal(self, reveal: Reveal) -> None:
-        """Hand in the scores behind a commitment."""
+        """Submit the scores behind a commitment."""
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        """Hand in a signed attestation."""
+        """Submit a signed attestation."""
 
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
-        """Say what keeps those who have handed nothing in, in place of what was said before."""
+        """Report why nodes have not submitted anything in a phase, replacing the previous report.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            phase: The phase that the report is about.
+            notes: One entry for each absent node.
+        """
 
 
 class HttpStore:
-    """The hub's artifacts. A cache is asked first, without the token, until it fails once."""
+    """``Store`` backed by the hub's artifact API.
+
+    Args:
+        url: The hub's URL.
+        token: An API token or a round's grant.
+        transport: A custom HTTP transport for the hub, such as one that trusts its private CA.
+        cache_url: An HTTP cache to try first, without the token. It is dropped after one failure.
+    """
 
     def __init__(
         self,
@@ -128,7 +160,13 @@ class HttpStore:
 
 
 class HttpHub(HttpStore):
-    """The orchestrator over HTTP. But for files it asks once: the caller knows for how long to try again."""
+    """``Hub`` over HTTP. Only file transfers are retried; callers decide how long to retry the rest.
+
+    Args:
+        url: The hub's URL.
+        token: An API token, or None for unauthenticated calls.
+        transport: A custom HTTP transport, such as one that trusts the hub's private CA.
+    """
 
     def __init__(self, url: str, token: str | None, transport: httpx.BaseTransport | None = None) -> None:
         super().__init__(url, token, transport)
@@ -149,7 +187,7 @@ class HttpHub(HttpStore):
         return parse_response(SignatureCheckResponse, response).is_accepted
 
     def spec_bytes(self, digest: str) -> bytes:
-        """A task's spec, checked against its digest."""
+        """Download a task spec and verify it against its digest."""
         with TemporaryDirectory() as folder:
             self.download(digest, file := Path(folder, digest), MAX_SPEC_BYTES)
             return file.read_bytes()
@@ -195,7 +233,7 @@ class HttpHub(HttpStore):
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
     def submit(self, message: NodeMessage, signature: str) -> None:
-        """Hand in a signed message that belongs to no round."""
+        """Submit a signed approval, revocation or key rotation for the hub to relay."""
         body = {"message": message.model_dump(mode="json"), "signature": signature}
         if isinstance(message, Approval | Revocation):
             path = f"/v1/tasks/{message.task}/{type(message).__name__.lower()}s"
@@ -204,7 +242,13 @@ class HttpHub(HttpStore):
         self._api.send("POST", path, json=body)
 
     def enrol(self, invite: str, statement: Enrolment, signature: str) -> int:
-        """Hand in a network's statement about its keys; the enrolment's number at the hub."""
+        """Submit a network's enrolment and return its ID at the hub.
+
+        Args:
+            invite: The invite's secret.
+            statement: The network's statement of its keys.
+            signature: The signature over the statement.
+        """
         body = {"invite": invite, "message": statement.model_dump(mode="json"), "signature": signature}
         return parse_response(EnrolmentResponse, self._api.post("/v1/enrolments", body)).id
 

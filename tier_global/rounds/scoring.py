@@ -1,15 +1,15 @@
-"""What a voter's scores are made of: candidate aggregates, losses, and figures in micronats.
+"""How a voter scores a round's proposals: leave-one-out evaluation of the aggregate.
 
-A score says what a proposal adds: the loss of the aggregate without it less the loss of the aggregate of
-all, in nats per target token. Losses belong to adapters, so they are kept by the digest of the adapter
-that was evaluated.
+A proposal's score is the loss of the aggregate without it minus the loss of the aggregate of all proposals,
+in micronats per target token. Losses are cached by the digest of the evaluated adapter.
 
-An ordinary vote is one inner job. A poison that ruins the aggregate is in both terms of every other score,
-and the difference of two ruined models has any sign. So it is set aside, and the rest is compared again.
-A hospital takes the parent and 16 adapters in a job; more are split into several jobs.
+A normal vote needs one inner job. A poisoned proposal that degrades the aggregate appears in both terms of
+every other score, and the difference between two degraded models is arbitrary. It is therefore excluded, and
+the remaining proposals are compared again. One job evaluates the parent and up to 16 adapters; more adapters
+are split across jobs.
 
 Reveals are public, so BROKEN is decided from a proposal's file alone. If it depended on a loss, a proposer
-could build an adapter that overflows on one word and read on chain which network has such a patient.
+could build an adapter that overflows on one word and learn from the chain which network has such a patient.
 """
 
 import logging
@@ -35,25 +35,26 @@ from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 
 MICRONATS_PER_NAT = 1_000_000
 MAX_MAGNITUDE_RATIO = 2.0**16
-"""A proposal is BROKEN if it holds a value above this many times max(1, the parent's largest magnitude).
+"""A proposal is BROKEN if a value exceeds this multiple of max(1, the parent's largest magnitude).
 
-Relative, so that an accepted adapter just below the bound cannot push the next honest ones over it."""
+The limit is relative so that an accepted adapter just below it cannot push later honest ones over it.
+"""
 NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 DEGRADATION_THRESHOLD_NATS = 0.5
-"""A model whose loss is so much above the parent's is ruined: far more than the noise of a round."""
+"""A model is degraded if its loss exceeds the parent's by this much, far above a round's noise."""
 
 PARENT = "parent"
 """The parent's name in an evaluation."""
 
 LossByDigest = Mapping[str, float]
-"""Adapter digest → mean loss in nats per target token; NaN where the model gave none."""
+"""Mean loss in nats per target token by adapter digest; NaN if the evaluation gave none."""
 
 log = logging.getLogger("collegium.node")
 
 
 @dataclass(frozen=True)
 class ProposalEntry:
-    """One proposal as a voter sees it: its tensors, or the sentinel that says why there are none."""
+    """A proposal as a voter loaded it: its tensors, or a sentinel score if they are unusable."""
 
     node: str
     digest: str
@@ -63,7 +64,7 @@ class ProposalEntry:
 
 @dataclass(frozen=True)
 class Candidate:
-    """A file of the round whose adapter to evaluate, and its name in the evaluation."""
+    """An adapter to evaluate: its name in the inner job, and its file's digest."""
 
     name: str
     digest: str
@@ -71,23 +72,33 @@ class Candidate:
 
 @dataclass(frozen=True)
 class Vote:
-    """One score per entry, and every loss that was measured for them."""
+    """One score per proposal, and all losses that were evaluated to compute the scores."""
 
     scores_micronats: tuple[int, ...]
     losses_nats: LossByDigest
 
 
 Evaluate = Callable[[Sequence[Candidate]], LossByDigest]
-"""One inner job: the losses of these candidates and of the parent. Raises InnerJobError."""
+"""Runs one inner job and returns the losses of the candidates and the parent; may raise InnerJobError."""
 _Indices = frozenset[int]
-"""Some proposals, by their places among the entries."""
+"""A subset of the proposals, by their indices."""
 
 
 def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> ProposalEntry:
-    """Check a proposal's file: usable, UNAVAILABLE (no such bytes) or BROKEN (against the manifest).
+    """Download and validate a proposal's adapter.
+
+    Args:
+        files: The round's files.
+        manifest: The task's tensor names, shapes and dtypes.
+        node: The proposer's address.
+        digest: The adapter's digest on chain.
+
+    Returns:
+        An entry with tensors; or with ``UNAVAILABLE_SCORE`` if the hub lacks the file, or ``BROKEN_SCORE`` if
+        the file violates the manifest.
 
     Raises:
-        HubError: the hub does not say now whether it has the file.
+        HubError: It is currently unknown whether the hub has the file.
     """
     try:
         tensors = files.adapter(manifest, digest)
@@ -102,11 +113,17 @@ def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest
 def write_next_parent(
     files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalResponse]
 ) -> str:
-    """Make the next parent's file of the accepted proposals, with the weights of their effects; its digest.
+    """Aggregate the accepted proposals into the next round's parent file and return its digest.
+
+    Args:
+        files: The round's files, to which the result is written.
+        spec: The task spec, which gives the aggregation rule and the outer optimizer.
+        parent_digest: The digest of this round's parent.
+        accepted: The accepted proposals. The rule may weight them by their effects.
 
     Raises:
-        InvalidAdapterError: one of them breaks the manifest, or the aggregate is not finite.
-        HubError: a file is not to be had.
+        InvalidAdapter: A proposal violates the manifest, or the aggregate is not finite.
+        HubError: A file cannot be downloaded.
     """
     weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
     contributions = [
@@ -128,10 +145,18 @@ def score_proposals(
     voter: str,
     evaluate: Evaluate,
 ) -> Vote:
-    """Score ``entries`` in as few inner jobs as will do; the voter's own gets 0.
+    """Compute a voter's leave-one-out score for each proposal, in as few inner jobs as possible.
+
+    Args:
+        files: The round's files, to which candidate aggregates are written.
+        spec: The task spec, which gives the aggregation rule.
+        parent: The round's parent.
+        entries: The proposals, in their on-chain order.
+        voter: The voter's address. Its own proposal scores 0.
+        evaluate: Runs one evaluation job.
 
     Raises:
-        InnerJobError: the aggregate of all, or one that leaves a proposal out, was not measured.
+        InnerJobError: The full aggregate or a leave-one-out aggregate could not be evaluated.
     """
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
@@ -148,7 +173,7 @@ def score_proposals(
 
 
 class _Comparison:
-    """Aggregates of the usable proposals and their losses; none is made or evaluated twice."""
+    """Aggregates of subsets of the usable proposals, each built and evaluated at most once."""
 
     def __init__(
         self,
@@ -171,10 +196,10 @@ class _Comparison:
         self.losses_nats: dict[str, float] = {}
 
     def scores(self) -> dict[int, int]:
-        """A score by place, at least for each proposal of another node."""
+        """Return scores by index, at least for every proposal of another node."""
         self._evaluate_subsets(self._all)
         if not math.isfinite(self.losses_nats[self._parent.digest]):
-            # This voter measures nothing, for want of records say: no proposal is to blame.
+            # This voter cannot evaluate at all, for lack of records for example. No proposal is to blame.
             return dict.fromkeys(self._all, UNAVAILABLE_SCORE)
         found = self._marginal_scores(self._all)
         try:
@@ -184,12 +209,12 @@ class _Comparison:
             self._evaluate_subsets(rest)
             found |= self._marginal_scores(rest)
         except InnerJobError as error:
-            # Silence is a fault, and a poison must not be able to cause it by costing time.
+            # Not voting is a fault, and a poisoned proposal must not be able to cause one by costing time.
             log.warning("the vote keeps the scores that it has; a further job failed: %s", error.detail)
         return found
 
     def _find_poisoned(self) -> dict[int, int]:
-        """What ruins the aggregate of all, with its score."""
+        """Return the scores, by index, of the proposals that degrade the full aggregate."""
         if not self._is_degraded(self._loss(self._all)):
             return {}
         cures = [
@@ -198,14 +223,14 @@ class _Comparison:
         if cures:
             worst = min(cures, key=lambda index: self._loss(self._all - {index}))
             return {worst: self._marginal_scores(self._all)[worst]}
-        # Several shield each other: without any one, the others still ruin it.
+        # Several poisoned proposals mask each other: removing any single one does not help.
         self._evaluate_subsets(self._all, alone=self._all)
         alone = {
             index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
             for index, each in self._usable.items()
             if self._is_degraded(self.losses_nats[each.digest])
         }
-        # By itself an honest specialist's adapter can look harmful too, but far less so.
+        # An honest but specialised adapter can also look harmful in isolation, but far less so.
         return {index: score for index, score in alone.items() if 2 * score <= min(alone.values())}
 
     def _marginal_scores(self, indices: _Indices) -> dict[int, int]:
@@ -225,7 +250,7 @@ class _Comparison:
         return math.nan if digest is None else self.losses_nats[digest]
 
     def _evaluate_subsets(self, indices: _Indices, alone: Iterable[int] = ()) -> None:
-        """Evaluate what is new of: the aggregate of ``indices``, that without each, and some by themselves."""
+        """Evaluate the aggregate of ``indices``, its leave-one-out variants, and each of ``alone``."""
         wanted = {"all": indices} | {
             f"without-{index}": indices - {index} for index in sorted(indices & self._scored)
         }
@@ -245,13 +270,13 @@ class _Comparison:
         self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
 
     def _write_aggregate(self, indices: _Indices) -> str:
-        """An aggregate's file, by the task's rule alone: an outer optimiser adds the same to each."""
+        """Write a subset's aggregate, without the outer optimizer, which would add the same to each."""
         contributions = [self._usable[index] for index in sorted(indices)]
         tensors = iter_aggregate(self._spec.aggregation, contributions, parent=self._parent.adapter)
         return self._files.write_adapter(self._spec.manifest, tensors)
 
     def _run_jobs(self, candidates: Sequence[Candidate]) -> None:
-        """Evaluate in this order. The parent is in every job; where it is named, it comes first."""
+        """Evaluate the candidates in order. Every job includes the parent, which must be first if listed."""
         while candidates:
             size = MAX_CONTRIBUTIONS + (candidates[0].name == PARENT)
             losses_nats = self._evaluate(candidates[:size])
@@ -267,9 +292,10 @@ def _max_magnitude(tensors: Tensors) -> float:
 
 
 def improvement_micronats(before_nats: float, after_nats: float) -> int:
-    """``before − after``: positive is better; clipped to ±8 nats, rounded half-even to micronats.
+    """Return ``before - after`` in micronats, clipped to ±8 nats and rounded half to even.
 
-    A loss that is not finite counts as 8 nats worse than the other; two of them are equal.
+    Positive means better. A non-finite loss counts as 8 nats worse than a finite one, and two non-finite
+    losses are equal.
     """
     match math.isfinite(before_nats), math.isfinite(after_nats):
         case True, True:
@@ -281,5 +307,5 @@ def improvement_micronats(before_nats: float, after_nats: float) -> int:
         case _:
             improvement_nats = 0.0
     clipped_nats = max(-NAN_PENALTY_NATS, min(NAN_PENALTY_NATS, improvement_nats))
-    # A Fraction is the double's exact value: scaling adds no rounding of its own. round() is half-even.
+    # A Fraction holds the float exactly, so scaling adds no rounding error. round() is half to even.
     return round(Fraction(clipped_nats) * MICRONATS_PER_NAT)

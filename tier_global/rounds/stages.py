@@ -1,4 +1,4 @@
-"""The stages of the work that nodes do in a round, and their phases."""
+"""The stages of a node's work in a round, and the on-chain phase of each."""
 
 from enum import StrEnum
 
@@ -6,7 +6,7 @@ from contracts.protocol.phase import Phase
 
 
 class Stage(StrEnum):
-    """What a node can be asked for in a round."""
+    """The kinds of request that a node receives in a round."""
 
     IDENTIFY = "identify"
     TRAIN = "train"

@@ -1,1 +1,1 @@
-"""A node's signing key, and the process that keeps it from the work."""
+"""Signing of a node's messages, optionally in a separate process that isolates the key."""

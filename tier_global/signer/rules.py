@@ -1,14 +1,14 @@
-"""The signer's own rules: what it signs is a message of a round that it sees on chain itself, and only one.
+"""The signer's own validation, which protects the node if the message handler is compromised.
 
-Invariants, whatever asks and whatever is killed when:
+These invariants hold for any caller, and even if the process is killed at any point:
 
-* every signed message is this node's, of the task, round, context and phase that the chain has now, in a role
-  that the node was drawn for, of a task that it approves;
-* of each kind, task, round and context one message is signed; the same one again, as often as it is asked;
-* what is signed is on disk before the signature leaves.
+* A signed message is this node's and matches the task, round, context and phase currently on chain. The node
+  was drawn for that role and has approved the task.
+* Only one message is signed per kind, task, round and context. The same message may be signed repeatedly.
+* A message's digest is on disk before its signature is returned.
 
-Not here: whether an adapter or a score is good. That is the node's work, and the other voters'. Nor what
-a seal hides: the chain opens it only with the round's own parent.
+The signer does not judge adapters or scores; that is up to the node and the other voters. It does not check
+what a seal hides either: the chain opens a seal only with the round's own parent.
 """
 
 import logging
@@ -42,7 +42,7 @@ log = logging.getLogger("collegium.signer")
 
 
 class SignatureLog:
-    """Which message was signed, in one SQLite file that survives any crash."""
+    """Crash-safe SQLite log of the signed messages' digests, which prevents double signing."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -59,7 +59,11 @@ class SignatureLog:
         self._connection.close()
 
     def store(self, message: RoundMessage, digest: str) -> str:
-        """Keep a message's digest unless there is one already; the one that is kept, durably."""
+        """Durably store a digest unless one exists for the message's kind, task, round and context.
+
+        Returns:
+            The stored digest. If it differs from ``digest``, a conflicting message was signed earlier.
+        """
         key = (type(message).__name__, message.task, message.round, message.context)
         self._connection.execute(
             "INSERT INTO signed VALUES (?, ?, ?, ?, ?) ON CONFLICT DO NOTHING", (*key, digest)
@@ -72,7 +76,15 @@ class SignatureLog:
 
 
 class ValidatingSigner:
-    """A signer that asks the chain first, and signs once."""
+    """``Signer`` that validates each message against the chain and never signs conflicting ones.
+
+    Args:
+        signer: The signer that holds the key.
+        domain: EIP-712 domain of the Rounds contract.
+        chain: The signer's own view of the chain.
+        clock: Time source for deadlines.
+        signature_log: The log of signed messages.
+    """
 
     def __init__(
         self, signer: Signer, domain: Domain, chain: ChainView, clock: Clock, signature_log: SignatureLog
@@ -91,7 +103,12 @@ class ValidatingSigner:
         return self._signer.address()
 
     def sign(self, message: RoundMessage) -> str:
-        """Sign a message that the rules permit. Raises NodeRefusalError, ChainUnavailableError."""
+        """Validate a message, log its digest and return its signature.
+
+        Raises:
+            NodeRefusalError: The message is invalid or conflicts with one signed earlier.
+            ChainUnavailableError: The chain cannot be read.
+        """
         self._validate(message)
         digest = format_digest(message.digest(self._domain))
         try:
@@ -108,7 +125,17 @@ class ValidatingSigner:
         return self._signer.sign(message)
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        """Say who the node is in a round that is open. Raises NodeRefusalError, ChainUnavailableError."""
+        """Sign an identity challenge, but only for an open round.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+
+        Raises:
+            NodeRefusalError: The round is not open.
+            ChainUnavailableError: The chain cannot be read.
+        """
         phase = self._chain.round(task, round_number).phase
         if phase is Phase.NONE or phase.closed:
             raise NodeRefusalError("wrong_phase", f"round {round_number} of task {task} is not open")

@@ -1,4 +1,4 @@
-"""What signs for a node in its rounds, as a port; and the signer that holds the key in the same process."""
+"""The ``Signer`` interface, and its implementation with an in-process key."""
 
 from typing import Protocol
 
@@ -8,28 +8,40 @@ from tier_global.keys import SigningKey
 from tier_global.rounds.exchange import build_identity_text
 
 RoundMessage = Proposal | Commit | Attestation
-"""What a node signs in a round; openings and reveals need no signature."""
+"""The messages that a node signs in a round. Openings and reveals need no signature."""
 
 
 class Signer(Protocol):
-    """Signs for one node. Every method may raise NodeRefusalError."""
+    """Signs messages for one node. Every method may raise NodeRefusalError."""
 
     @property
     def node(self) -> str:
-        """The account that the node was admitted with."""
+        """The node's address, under which it was admitted."""
 
     def address(self) -> str:
-        """The account of the signing key, or the contract wallet that it signs for."""
+        """Return the address of the signing key, or of the contract wallet that it signs for."""
 
     def sign(self, message: RoundMessage) -> str:
-        """The signature of a message."""
+        """Return the EIP-712 signature of a message."""
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        """The signature that says who the node is, in one round."""
+        """Return the EIP-191 signature that proves the node's identity in one round.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+        """
 
 
 class KeySigner:
-    """Signs whatever it is given with a key that it holds."""
+    """``Signer`` that signs any message with an in-process key, without validation.
+
+    Args:
+        node: The node's address.
+        key: The signing key.
+        domain: EIP-712 domain of the Rounds contract.
+    """
 
     def __init__(self, node: str, key: SigningKey, domain: Domain) -> None:
         self._node = node

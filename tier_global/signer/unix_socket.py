@@ -1,7 +1,8 @@
-"""A signer behind a Unix socket: the process that serves it holds the key, whoever asks does not.
+"""Server and client for a signer behind a Unix socket, so that only the server holds the key.
 
-One question and one answer a connection, each a JSON object, the question ended by closing that direction.
-Both ends refuse a peer of another user. Questions are typed messages, never digests.
+Each connection carries one JSON request, ended by a half-close, and one JSON response. Both sides reject a
+peer that runs as another user. Requests contain typed messages, never raw digests, so the signer always knows
+what it signs.
 """
 
 import logging
@@ -25,9 +26,9 @@ from tier_global.signer.signing import RoundMessage, Signer
 
 _MAX_BYTES = 1 << 14
 _REQUEST_TIMEOUT_S = 5.0
-"""How long a question may take to arrive."""
+"""Timeout for receiving a request."""
 _RESPONSE_TIMEOUT_S = 60.0
-"""How long an answer may take: the signer asks the chain several times."""
+"""Timeout for receiving a response; the signer makes several RPC calls first."""
 
 log = logging.getLogger("collegium.signer")
 
@@ -37,13 +38,13 @@ class _Wire(BaseModel):
 
 
 class AddressRequest(_Wire):
-    """Whom do you sign for?"""
+    """Request for the signer's address."""
 
     kind: Literal["address"] = "address"
 
 
 class SignIdentityRequest(_Wire):
-    """Say who the node is, in one round."""
+    """Request to sign an identity challenge."""
 
     kind: Literal["identify"] = "identify"
     task: TaskNumber
@@ -52,21 +53,21 @@ class SignIdentityRequest(_Wire):
 
 
 class SignProposalRequest(_Wire):
-    """Sign a proposal."""
+    """Request to sign a proposal."""
 
     kind: Literal["proposal"] = "proposal"
     message: Proposal
 
 
 class SignCommitRequest(_Wire):
-    """Sign a commitment."""
+    """Request to sign a commitment."""
 
     kind: Literal["commit"] = "commit"
     message: Commit
 
 
 class SignAttestationRequest(_Wire):
-    """Sign an attestation."""
+    """Request to sign an attestation."""
 
     kind: Literal["attestation"] = "attestation"
     message: Attestation
@@ -80,7 +81,7 @@ _REQUEST_ADAPTER: TypeAdapter[SignerRequest] = TypeAdapter(SignerRequest)
 
 
 class SignerResponse(_Wire):
-    """An account or a signature; or why there is none."""
+    """An address, a signature, or a refusal code with its reason."""
 
     address: Address | None = None
     signature: str | None = None
@@ -90,10 +91,11 @@ class SignerResponse(_Wire):
 
 @contextmanager
 def listen(path: Path) -> Iterator[socket.socket]:
-    """A socket at ``path``, in a folder that only its owner can enter; what a dead signer left is replaced.
+    """Yield a listening socket at ``path``, in a private folder, replacing a stale socket file.
 
     Raises:
-        SetupError: another signer serves it, others can enter the folder, or it cannot be made.
+        SetupError: Another signer is listening, other users can access the folder, or the socket cannot be
+            created.
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -114,7 +116,7 @@ def listen(path: Path) -> Iterator[socket.socket]:
 
 
 def serve(server: socket.socket, signer: Signer) -> None:
-    """Answer questions, one after the other, for ever."""
+    """Serve signing requests on the socket, one at a time, forever."""
     while True:
         connection, _ = server.accept()
         with connection:
@@ -130,7 +132,7 @@ def serve(server: socket.socket, signer: Signer) -> None:
 
 
 def handle_request(request: bytes, signer: Signer) -> SignerResponse:
-    """The answer to one question, whatever its bytes are."""
+    """Parse and execute one untrusted request. Invalid input yields a refusal, not an exception."""
     try:
         parsed = _REQUEST_ADAPTER.validate_json(request)
     except ValidationError as error:
@@ -162,7 +164,13 @@ def handle_request(request: bytes, signer: Signer) -> SignerResponse:
 
 
 class SocketSigner:
-    """The signer that a process serves at a socket; one that is away is waited for, for ``retry_timeout_s``."""
+    """``Signer`` that forwards to the signer process.
+
+    Args:
+        node: The node's address.
+        path: The signer's socket.
+        retry_timeout_s: How long to retry while the signer is unreachable.
+    """
 
     def __init__(self, node: str, path: Path, retry_timeout_s: float = 0.0) -> None:
         self._node = node
@@ -222,7 +230,7 @@ class SocketSigner:
 
 
 class _SignerUnavailableError(NodeRefusalError):
-    """No signer serves the socket now, or it ended in the middle of an answer."""
+    """No signer is listening, or it closed the connection before responding."""
 
 
 def _unusable() -> NodeRefusalError:
@@ -239,14 +247,14 @@ def _read(connection: socket.socket) -> bytes:
 
 
 def _peer_uid(connection: socket.socket) -> int:
-    """The user of the process at the other end, as the kernel knows it."""
+    """Return the user ID of the peer process, as reported by the kernel."""
     _, uid, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
     return int(uid)
 
 
 @contextmanager
 def _address(path: Path) -> Iterator[str]:
-    """The socket at ``path`` under a short name: the kernel takes 107 bytes, and a path may be longer."""
+    """Yield a short alias of the socket's path, because socket addresses are limited to 107 bytes."""
     folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
     try:
         yield f"/proc/self/fd/{folder}/{path.name}"
