@@ -8,8 +8,6 @@ from contracts.protocol.governance_actions import GovernanceActionFile
 
 GovernanceActionStatus = Literal["waiting", "sending", "executed", "refused", "expired"]
 """`waiting`: needs signatures. `refused`: rejected by the chain, but valid until it expires."""
-expires.
-"""
 
 
 class CouncilResponse(ResponseModel):

@@ -95,6 +95,7 @@ class Admit(_Call):
     group: Annotated[int, Field(ge=1, lt=1 << 64)]
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (
             f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
             "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
@@ -111,6 +112,7 @@ class Dismiss(_Call):
     node: Address
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (
             f"Dismiss the node {self.node}.",
             "It gets no seat in new rounds. It keeps its points and its collateral.",
@@ -128,6 +130,7 @@ class NameHelper(_Call):
     helper: Address
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
 
 
@@ -142,12 +145,15 @@ class CreateTask(_Call):
 
     @classmethod
     def abi_types(cls) -> list[str]:
+        """Return the single tuple type of the ``Terms`` argument."""
         return [f"({','.join(super().abi_types())})"]
 
     def signed_values(self) -> list[object]:
+        """Return the terms' fields, which are signed flat so that wallets can display them."""
         return [value for _, value in self.terms]
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Create a task with the terms {self.terms.digest}.", *self.terms.describe())
 
 
@@ -161,6 +167,7 @@ class Pause(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Pause task {self.task}.", "An open round is aborted, and nobody is at fault for it.")
 
 
@@ -174,6 +181,7 @@ class Unpause(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Resume the paused task {self.task}.",)
 
 
@@ -187,6 +195,7 @@ class Cancel(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Cancel task {self.task}.", "An open round runs to completion. This cannot be undone.")
 
 
@@ -201,6 +210,7 @@ class VoidRound(_Call):
     round: RoundNumber
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (
             f"Void the points of round {self.round} of task {self.task}.",
             "Its model and its faults stay. This cannot be undone.",
@@ -219,6 +229,7 @@ class Waive(_Call):
     node: Address
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         return (f"Waive the fine of the node {self.node} for round {self.round} of task {self.task}.",)
 
 
@@ -234,6 +245,7 @@ class SetMember(_Call):
     threshold: Annotated[int, Field(ge=1, le=MAX_MEMBERS)]
 
     def describe(self) -> tuple[str, ...]:
+        """Describe the call and its consequences."""
         change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
         return (f"{change} the council; from then on {self.threshold} of its members must sign an action.",)
 

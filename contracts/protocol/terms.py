@@ -63,9 +63,10 @@ class Terms(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, hide_input_in_errors=True)
 
     STRUCT: ClassVar[str] = (
-        "bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,uint16 minSeats,"
-        "uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,uint32 revealingSeconds,"
-        "uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,uint64 notBefore,address gate"
+        "bytes32 specDigest,bytes32 initialAdapterDigest,uint32 rounds,uint8 proposers,uint8 voters,"
+        "uint16 minSeats,uint32 toleranceMicronats,uint32 trainingSeconds,uint32 committingSeconds,"
+        "uint32 revealingSeconds,uint32 attestingSeconds,uint32 appealSeconds,uint32 noticeSeconds,"
+        "uint64 notBefore,address gate"
     )
     """The members of the Solidity struct, in the same order as the fields."""
 
@@ -170,14 +171,16 @@ class Terms(BaseModel):
             cost, waive = "are recorded as faults", ""
             money = "There is no money in this task: nobody pays, is paid or is fined."
         return (
-            f"The task trains with the spec {self.spec_digest}, from the adapter {self.initial_adapter_digest}, for "
+            f"The task trains with the spec {self.spec_digest}, "
+            f"from the adapter {self.initial_adapter_digest}, for "
             f"{_pluralize(self.rounds, 'round')}; an aborted round is repeated.",
             "Networks of one owner share one seat and take turns in it; a round begins only with at least "
             f"{self.min_seats} seats{start}.",
             f"Each round draws up to {self.proposers} seats to propose an adapter and up to {self.voters} "
             "to vote; a seat whose points are below zero proposes only if there are too few others.",
-            f"There is at most {format_duration(self.training_s)} to train, {format_duration(self.committing_s)} "
-            f"to score, {format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
+            f"There is at most {format_duration(self.training_s)} to train, "
+            f"{format_duration(self.committing_s)} to score, "
+            f"{format_duration(self.revealing_s)} each to open a proposal and to reveal a vote, and "
             f"{format_duration(self.attesting_s)} to attest the result.",
             "An adapter is accepted if at least half of the other drawn voters find, on their own records, "
             f"that it increases the loss by no more than {tolerance} nats per token.",
@@ -185,8 +188,8 @@ class Terms(BaseModel):
             "voters whose scores agree with the others'; only a refused adapter costs points.",
             f"Silence, an unrevealed vote and a provably broken file {cost}, but a missing message counts "
             "only if most of the other expected messages arrived.",
-            f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} after a round "
-            f"to void its points{waive}.",
+            f"The council can pause or cancel the task, and has {format_duration(self.appeal_s)} "
+            f"after a round to void its points{waive}.",
             f"A network that is admitted after the task was created {notice} for its seat, and every network "
             "can revoke its approval at any time; from that moment it begins no work, which can count as "
             "silence in a round that is still open.",
