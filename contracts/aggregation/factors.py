@@ -16,8 +16,10 @@ from contracts.aggregation.exact_products import BITS, FLOAT64_BITS, product, ro
 
 _A, _B = ".lora_A.weight", ".lora_B.weight"
 _MAX_CUBED_RANKS = 1 << 29
-"""Limit on the sum of rank³ over all modules. Refitting a module takes O(rank³) time even if its tensors are
-tiny. At the limit, 16 proposals take a minute, and each voter aggregates them 17 times.
+"""Limit on the sum of rank³ over all modules.
+
+Refitting a module takes O(rank³) time even if its tensors are tiny. At the limit, 16 proposals take a minute,
+and each voter aggregates them 17 times.
 """
 
 

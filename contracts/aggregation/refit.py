@@ -22,8 +22,9 @@ from contracts.aggregation.exact_products import product, round_to, rounding_uni
 from contracts.aggregation.factors import Stack, allocate_stack_buffers, factor_names
 
 DAMPING = 2.0**-24
-"""Ridge term, relative to a row's squared norm. A row's component outside the span of the other rows has an
-effect once it exceeds 2^-12 of the row's length.
+"""Ridge term, relative to a row's squared norm.
+
+A row's component outside the span of the other rows has an effect once it exceeds 2^-12 of its length.
 """
 MAX_PARALLEL_MODULES = 2
 """Worker threads. Each holds one module's factors of all contributions in float64."""

@@ -70,6 +70,7 @@ def field_types(struct: type) -> Mapping[str, Any]:
 
 
 def to_abi_value(value: object) -> Any:
+    """Convert a value for ABI encoding: hex strings become bytes, models and tuples become lists."""
     if isinstance(value, str):
         return bytes.fromhex(value.removeprefix("0x"))
     if isinstance(value, BaseModel):

@@ -1,7 +1,6 @@
-"""Typed access to the contracts' view functions, shared by the nodes and the verifier.
+"""Result types of the contracts' view functions, and encoding and decoding of contract calls.
 
-The caller supplies ``eth_call`` and thereby chooses the endpoint and the block. Each dataclass mirrors the
-Solidity struct of the same name, in field order. Unset digests and times are zero.
+Each dataclass mirrors the Solidity struct of the same name, in field order. Unset digests and times are zero.
 """
 
 from collections.abc import Mapping
@@ -23,8 +22,10 @@ from contracts.sanitize import sanitize_excerpt
 
 _T = TypeVar("_T")
 MAX_VIEW_RESULT_BYTES = 128 << 10
-"""Limit on a view's return data. The largest round (16 proposers, 64 voters, 256 seats) takes about 80 KiB. Keep
-it tight: malicious data can point to the same array many times, so the decoded size grows quadratically.
+"""Limit on a view's return data.
+
+The largest round (16 proposers, 64 voters, 256 seats) takes about 80 KiB. Keep the limit tight: malicious
+data can point to the same array many times, so the decoded size grows quadratically.
 """
 
 
@@ -158,7 +159,13 @@ class SeedView:
 
 
 def calldata(contract: abi.ContractName, function: str, *arguments: object) -> bytes:
-    """The call of any function, view or not; a message or the terms stand for their struct."""
+    """Return the calldata for a call of any contract function.
+
+    Args:
+        contract: The contract's name.
+        function: The Solidity function's name.
+        *arguments: The function's arguments. Pass a message or ``Terms`` for a struct.
+    """
     selector, inputs, _ = _functions(contract)[function]
     return selector + abi_encode(inputs, arguments)
 
