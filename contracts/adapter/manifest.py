@@ -32,8 +32,8 @@ from contracts.errors import (
     ShapeMismatchError,
     UnexpectedTensorError,
 )
-from contracts.part import SpecModel
 from contracts.sanitize import sanitize_excerpt
+from contracts.spec_model import SpecModel
 
 Buffer = bytes | memoryview
 FloatArray = NDArray[np.float32] | NDArray[np.float16]

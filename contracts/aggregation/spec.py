@@ -10,7 +10,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 
 MAX_CONTRIBUTIONS = 16
 """Maximum number of proposers in a round; equals ``contracts.protocol.messages.MAX_PROPOSERS``."""

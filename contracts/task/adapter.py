@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints
 
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 
 TargetModules = (
     Literal["all_linear"]

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 
 Precision = Literal["float32", "bfloat16", "nf4"]
 """Storage format of the base weights. ``nf4`` is QLoRA's 4-bit NormalFloat (arXiv:2305.14314)."""

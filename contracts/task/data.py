@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 

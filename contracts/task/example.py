@@ -4,7 +4,7 @@ from typing import Annotated
 
 from pydantic import StringConstraints
 
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 from contracts.task.data import ChatData, ChoicesData
 
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]

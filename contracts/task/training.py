@@ -4,7 +4,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, StringConstraints, model_validator
 
-from contracts.part import SpecModel
+from contracts.spec_model import SpecModel
 
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]

@@ -5,7 +5,7 @@ import pytest
 from contracts.audit.integrity import AnchoredEpoch, Gap, check_log, recorded_gaps
 from contracts.audit.log import AuditRow, epoch_root
 from contracts.digests import ZERO_DIGEST
-from tests.unit.contracts.test_audit import ENTRY, rows
+from tests.unit.contracts.audit.test_log import ENTRY, rows
 
 SENDER = "0x" + "c0" * 20
 
