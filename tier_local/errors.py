@@ -8,7 +8,10 @@ from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
 """Matches PyTorch's errors for CPU allocation failures, which have no exception class of their own."""
 
-PROCESS_KILLED_MESSAGE = f"its process was killed, mostly because the machine's memory was full ({REDUCE_MEMORY_HINT}), or it is cut off"
+PROCESS_KILLED_MESSAGE = (
+    "its process was killed or lost its connection; the usual cause is running out of memory "
+    f"({REDUCE_MEMORY_HINT})"
+)
 """Explains a site that disappears before the deadline. A killed process cannot report the cause."""
 
 

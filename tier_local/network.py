@@ -44,7 +44,7 @@ class Site(BaseModel):
     @model_validator(mode="after")
     def _a_policy_has_a_log(self) -> Self:
         if (self.policy_file is None) != (self.state_folder is None):
-            raise ValueError("policy_file and state_folder are given together, or neither")
+            raise ValueError("policy_file and state_folder must be set together")
         return self
 
 
@@ -85,7 +85,7 @@ class Network(BaseModel):
     def _site_names_are_unique_and_free(self) -> Self:
         names = [site.name for site in self.sites]
         if len(set(names)) != len(names):
-            raise ValueError("each site has its own name")
+            raise ValueError("site names must be unique")
         if taken := RESERVED_SITE_NAMES.intersection(names):
             raise ValueError(f"a site cannot be named {min(taken)!r}")
         return self
@@ -93,20 +93,22 @@ class Network(BaseModel):
     @model_validator(mode="after")
     def _sites_can_answer(self) -> Self:
         if self.required_sites > len(self.sites):
-            raise ValueError("min_sites: there are fewer sites")
+            raise ValueError("min_sites: exceeds the number of sites")
         if self.required_sites < len(self.sites) and self.reply_timeout_seconds is None:
-            raise ValueError("reply_timeout_seconds: say how long to wait for the sites that need not answer")
+            raise ValueError("reply_timeout_seconds: required if min_sites is less than the number of sites")
         return self
 
     @model_validator(mode="after")
     def _environment_has_what_it_needs(self) -> Self:
         if self.environment == "production":
             if self.admin_kit is None:
-                raise ValueError("admin_kit: the deployed federation needs the startup kit of an admin")
+                raise ValueError("admin_kit: required in the production environment")
         elif self.model_cache is None:
-            raise ValueError(f"model_cache: the {self.environment} needs the folder of base models")
+            raise ValueError(f"model_cache: required in the {self.environment} environment")
         elif without := [site.name for site in self.sites if site.data_folder is None]:
-            raise ValueError(f"sites: the {self.environment} needs the data_folder of {without[0]!r}")
+            raise ValueError(
+                f"sites: {without[0]!r} needs a data_folder in the {self.environment} environment"
+            )
         return self
 
     @property

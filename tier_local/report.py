@@ -24,7 +24,7 @@ PROGRESS_FILE = "progress.json"
 FAILURE_FILE = "failure.json"
 NETWORK_POLICY_FILE = "network-policy.json"
 
-ExclusionReason = Literal["no answer", "failed"]
+ExclusionReason = Literal["no reply", "failed"]
 """Why a site did not contribute to a result."""
 
 Loss = Annotated[float, Field(allow_inf_nan=False)] | None
@@ -119,7 +119,7 @@ class Stage(StrEnum):
     STARTING = "starting"
     LOADING = "loading"
     TRAINING = "training"
-    EVALUATING = "measuring"
+    EVALUATING = "evaluating"
     DONE = "done"
 
 

@@ -5,7 +5,9 @@ The messages leave the hospital, so they contain no numbers or paths and reveal 
 
 from enum import Enum
 
-REDUCE_MEMORY_HINT = "smaller data.max_tokens or training.micro_batch_size need less, and so does training.gradient_checkpointing"
+REDUCE_MEMORY_HINT = (
+    "reduce data.max_tokens or training.micro_batch_size, or enable training.gradient_checkpointing"
+)
 """Advice for out-of-memory errors."""
 
 
@@ -43,27 +45,27 @@ class Rule(Enum):
 
 
 _PUBLIC_MESSAGES = {
-    Rule.POLICY_FILE: "the hospital's policy is missing, unsafe or not valid, so nothing is permitted",
-    Rule.SITE: "the policy is another hospital's",
-    Rule.POLICY_CHANGED: "the policy is no longer the one that the network approved the task with",
-    Rule.KILL_SWITCH: "the hospital has stopped all work",
-    Rule.CLOCK: "the hospital's clock went back, so its budgets cannot be counted",
+    Rule.POLICY_FILE: "the hospital's policy is missing, unsafe or invalid, so nothing is permitted",
+    Rule.SITE: "the policy belongs to another hospital",
+    Rule.POLICY_CHANGED: "the policy has changed since the network approved the task",
+    Rule.KILL_SWITCH: "the hospital has stopped all work with its kill switch",
+    Rule.CLOCK: "the hospital's clock was set back, so its budgets cannot be counted",
     Rule.HOURS: "the policy permits no work at this time",
     Rule.TASKS: "the hospital has not approved this task; its staff can run `collegium hospital approve`",
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
-    Rule.TRAINERS: "the policy does not permit this training code",
-    Rule.DATASETS: "the policy does not permit this use of these records",
-    Rule.STEPS_PER_ROUND: "the task asks for more steps in a round than the policy permits",
-    Rule.EPOCHS_PER_ROUND: "the task would go through the records more often than the policy permits",
-    Rule.STEPS_PER_DAY: "the steps that the policy permits in 24 hours are used up",
-    Rule.STEPS_PER_TASK: "the steps that the policy permits to this task are used up",
-    Rule.MIN_RECORDS: "there are fewer records than the policy demands",
-    Rule.REPLIES_PER_DAY: "the replies about records that the policy permits in 24 hours are used up",
-    Rule.MEMORY: f"the work needs more memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
-    Rule.GPU: f"the work needs more GPU memory than the hospital has for it; {REDUCE_MEMORY_HINT}",
-    Rule.METRICS: "the policy lets no figures about records out, and this work is nothing else",
-    Rule.PRIVACY_BUDGET: "the privacy budget of the year is used up",
-    Rule.EGRESS_LOG: "the hospital cannot keep its egress log",
-    Rule.CONSENT: "records of this work were withdrawn, or the hospital cannot tell which ones were",
+    Rule.TRAINERS: "the policy does not permit this trainer",
+    Rule.DATASETS: "the policy does not permit this use of the dataset",
+    Rule.STEPS_PER_ROUND: "the task needs more steps per round than the policy permits",
+    Rule.EPOCHS_PER_ROUND: "the task needs more epochs per round than the policy permits",
+    Rule.STEPS_PER_DAY: "the policy's limit of training steps per 24 hours is reached",
+    Rule.STEPS_PER_TASK: "the policy's limit of training steps for this task is reached",
+    Rule.MIN_RECORDS: "the hospital has fewer records than its policy requires",
+    Rule.REPLIES_PER_DAY: "the policy's limit of replies per 24 hours is reached",
+    Rule.MEMORY: f"the job needs more memory than the hospital provides; {REDUCE_MEMORY_HINT}",
+    Rule.GPU: f"the job needs more GPU memory than the hospital provides; {REDUCE_MEMORY_HINT}",
+    Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters",
+    Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
+    Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",
+    Rule.CONSENT: "records used by this job were withdrawn, or the hospital cannot check for withdrawals",
 }

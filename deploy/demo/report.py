@@ -192,7 +192,7 @@ def show_answers(answers: Sequence[Mapping[str, Any]], console: Console) -> None
     for column in columns:
         table.add_column(column, ratio=1)
     for each in answers:
-        texts = (each["question"], each["right"], each["written"]["base"], each["written"][TRAINED])
+        texts = (each["prompt"], each["reference"], each["completions"]["base"], each["completions"][TRAINED])
         table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     console.print(table)
 

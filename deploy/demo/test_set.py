@@ -127,7 +127,7 @@ class TestSet:
                 records=report["records"],
                 loss_nats=figures["loss_nats"],
                 accuracy=figures.get("accuracy"),
-                answers=tuple(report["answers"]),
+                answers=tuple(report["samples"]),
                 strata=tuple(report["strata"].get(model, ())),
             )
         return measured

@@ -177,7 +177,7 @@ def _frozen_site(folder: Path) -> list[Row]:
                 act()
             _require(command.wait() == 0, command)
             over_s[what] = time.monotonic() - began_s - ANSWER_SECONDS
-            _require(_left_out(federation, what) == {site: "no answer"}, f"{site} is the one left out")
+            _require(_left_out(federation, what) == {site: "no reply"}, f"{site} is the one left out")
 
         measure("frozen at work", frozen, lambda: federation.freeze(frozen))
         measure("frozen before", frozen, None)

@@ -90,7 +90,7 @@ class Run:
             for network in NETWORK_NAMES
             for hospital in HOSPITALS
         )
-        return any(json.loads(file.read_bytes())["stage"] == "measuring" for file in files if file.exists())
+        return any(json.loads(file.read_bytes())["stage"] == "evaluating" for file in files if file.exists())
 
     def network_that_proposes_and_votes(self) -> str:
         """There is one: five roles for four networks."""
@@ -179,7 +179,7 @@ def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     hosts.cut(host)
     run.until(lambda: run.proposal_of(network) is not None, f"{network} to propose without {host}")
     report = json.loads(run.artifact(run.proposal_of(network)["report_digest"]).read_bytes())
-    assert (report["sites"], report["sites_left_out"]) == (len(HOSPITALS) - 1, {hospital: "no answer"})
+    assert (report["sites"], report["sites_left_out"]) == (len(HOSPITALS) - 1, {hospital: "no reply"})
     hosts.heal(host)
 
     run.until(run.is_measuring, "a hospital to measure")

@@ -91,7 +91,7 @@ def test_a_hospital_that_is_cut_off_in_mid_round_is_left_out_and_comes_back(scen
     until(lambda: is_training(scene, "hospital-2"), DEADLINE_S, "hospital-2 to train")
     scene.hosts.cut("hospital-2")
     report = without.report()
-    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no answer"})
+    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
 
     scene.hosts.heal("hospital-2")
     until(lambda: scene.hosts.has_caught_up("hospital-2"), DEADLINE_S, "TCP to find the way again")

@@ -43,11 +43,11 @@ class Rejections:
     records: int = 0
     locations: list[str] = field(default_factory=list)
 
-    def add(self, place: str) -> None:
+    def add(self, location: str) -> None:
         """Count one rejected record, given its location, such as `line 7`."""
         self.records += 1
         if len(self.locations) < _MAX_LOCATIONS:
-            self.locations.append(place)
+            self.locations.append(location)
 
 
 @dataclass
@@ -135,26 +135,26 @@ class DataChecker:
         """
         return self._preview(synthetic_conversation(line, self._data, has_options))
 
-    def preview_row(self, file: RowFile, layout: Layout, place: int) -> str:
+    def preview_row(self, file: RowFile, layout: Layout, number: int) -> str:
         """Render one row of a file as the model sees it, with the loss mask between ⟦ and ⟧.
 
         Args:
             file: The data file.
             layout: Its column layout.
-            place: The row's `Row.number`.
+            number: The row's `Row.number`.
 
         Raises:
             InvalidInputError: The row does not exist or is not usable.
         """
-        row = next((row for row in file.rows() if row.number == place), None)
+        row = next((row for row in file.rows() if row.number == number), None)
         if row is None:
-            raise InvalidInputError(f"{file.path} has no record at {file.unit} {place}")
+            raise InvalidInputError(f"{file.path} has no record at {file.unit} {number}")
         try:
             if isinstance(row.fields, InvalidRecordError):
                 raise row.fields
             return self._preview(layout.parse_row(row.fields))
         except InvalidRecordError as reason:
-            raise InvalidInputError(f"{file.unit} {place} is not usable: {reason}") from None
+            raise InvalidInputError(f"{file.unit} {number} is not usable: {reason}") from None
 
     def _preview(self, conversation: Conversation) -> str:
         """Decode the tokenized record, with ⟦ and ⟧ around the tokens in the loss mask."""
@@ -177,9 +177,7 @@ class DataChecker:
         result.lengths.append(tokens)
         if tokens > self._data.max_tokens:
             if self._encode(record) is None:
-                raise InvalidRecordError(
-                    "the record", f"longer than the task's {self._data.max_tokens} tokens"
-                )
+                raise InvalidRecordError("the record", f"longer than max_tokens ({self._data.max_tokens})")
             result.truncated += 1
         result.lines.append(line)
         result.strata.append(record.stratum)
@@ -210,8 +208,10 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
     is_held_out = split.is_held_out
     if is_held_out.all() or not is_held_out.any():
         raise InvalidInputError(
-            "no stratum has two usable records that are not nearly the same: none can be held out; an "
-            "instruction that all have in common belongs before what differs, or into a system message"
+            (
+                "cannot hold out any records: no stratum has two usable records that are not near-duplicates; "
+                "move text that all records share to the start of the prompt, or into a system message"
+            )
         )
     make_output_folder(folder)
     try:

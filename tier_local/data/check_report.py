@@ -40,11 +40,11 @@ def build_check_report(
     lengths = np.array(result.lengths or [0])
     return {
         "files": [
-            {"name": file.path.name, "form": str(file), "columns": str(layout)}
+            {"name": file.path.name, "format": str(file), "columns": str(layout)}
             for file, layout in layouts.items()
         ],
         "usable": usable,
-        "not_usable": [
+        "rejected": [
             {"reason": reason, "records": rejected.records, "first": rejected.locations}
             for reason, rejected in sorted(result.rejected.items(), key=lambda each: -each[1].records)
         ],
@@ -54,7 +54,7 @@ def build_check_report(
             "longest": int(lengths.max()),
             "limit": data.max_tokens,
             "over_limit": int((lengths > data.max_tokens).sum()),
-            "cut": result.truncated,
+            "truncated": result.truncated,
         },
         "strata": strata,
         "kept_in_training": 0 if split is None else split.kept_in_training,
@@ -65,30 +65,39 @@ def build_check_report(
 
 def format_check_report(report: Mapping[str, Any]) -> str:
     """Format the result of `build_check_report` as text for the terminal."""
-    tokens, rejected = report["tokens"], report["not_usable"]
+    tokens, rejected = report["tokens"], report["rejected"]
     total = report["usable"] + sum(reason["records"] for reason in rejected)
     over = tokens["over_limit"]
     lines = [
-        *(f"{file['name']}: {file['form']}; {file['columns']}" for file in report["files"]),
+        *(f"{file['name']}: {file['format']}; {file['columns']}" for file in report["files"]),
         f"{report['usable']} of {total} records are usable",
-        *(f"  {each['records']} not: {each['reason']} ({_format_locations(each)})" for each in rejected),
+        *(f"  {each['records']} rejected: {each['reason']} ({_format_locations(each)})" for each in rejected),
     ]
     if tokens["longest"]:
         lines += [
-            f"tokens of a record: median {tokens['median']}, 95 % have at most {tokens['p95']}, "
-            f"the longest has {tokens['longest']}",
-            f"longer than the task's {tokens['limit']} tokens: {over}"
-            + (f", of which {tokens['cut']} are cut and {over - tokens['cut']} left out" if over else ""),
+            (
+                f"tokens per record: median {tokens['median']}, 95th percentile {tokens['p95']}, maximum "
+                f"{tokens['longest']}"
+            ),
+            f"longer than max_tokens ({tokens['limit']}): {over}"
+            + (
+                f", of which {tokens['truncated']} are truncated and {over - tokens['truncated']} skipped"
+                if over
+                else ""
+            ),
         ]
     if report["usable"]:
         lines += _strata_lines(report["strata"], report["min_stratum_records"])
     if kept := report["kept_in_training"]:
-        lines.append(f"{kept} more would be held out, but near copies of them are to train")
+        lines.append(f"{kept} records stay in the training set because their near-duplicates are there")
     if alike := report["possible_leaks"]:
         lines += [
-            f"{alike} held-out records are nearly the same as some to train, by what nearly all begin with",
-            "  if that is an instruction, all is well",
-            "  if it is one letter many times, keep only one of them: else the model seems better than it is",
+            f"{alike} held-out records resemble training records because of a prefix that most share",
+            "  if that prefix is an instruction, no action is needed",
+            (
+                "  if it is one document repeated, keep only one copy, or the held-out metrics will be too "
+                "optimistic"
+            ),
         ]
     return "\n".join(lines)
 
@@ -99,9 +108,9 @@ def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list
         name = f"stratum {stratum['name']}" if len(strata) > 1 else "all"
         line = f"{name}: {stratum['records']}"
         if "heldout" in stratum:
-            line += f", {stratum['training']} to train and {stratum['heldout']} held out"
+            line += f", {stratum['training']} for training and {stratum['heldout']} held out"
         if stratum["records"] < min_records:
-            line += f"; it counts only if the network has {min_records}"
+            line += f"; ignored unless the whole network has at least {min_records}"
         lines.append(line)
     return lines
 

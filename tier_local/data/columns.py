@@ -25,7 +25,7 @@ Columns = Mapping[str, tuple[str, ...]]
 COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "messages": ("messages", "conversations", "conversation"),
     "prompt": ("prompt", "instruction", "question", "query", "text", "input"),
-    "answer": ("completion", "output", "response", "answer", "answers.text", "label"),
+    "completion": ("completion", "output", "response", "answer", "answers.text", "label"),
     "context": ("contexts", "context.contexts", "context"),
     "options": ("options", "choices"),
     "input": ("input", "question"),
@@ -42,7 +42,7 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("text", "label"): "text and label",
     ("question", "answer"): "question and answer",
 }
-_MAIN_ROLES = ("messages", "prompt", "answer")
+_MAIN_ROLES = ("messages", "prompt", "completion")
 _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
 _SAMPLE_ROWS = 1000
 
@@ -64,7 +64,7 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
         )
         if role is None or not names:
             raise InvalidInputError(
-                f"--column {option}: WHAT=NAME is needed, WHAT one of {', '.join(COLUMN_ALIASES)}"
+                f"--column {option}: expected ROLE=NAME, where ROLE is one of {', '.join(COLUMN_ALIASES)}"
             )
         named[role] = tuple(names.split(",")) if role == "options" else (names,)
     return named
@@ -95,27 +95,29 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     rows = [fields for fields in sample if isinstance(fields, Mapping)]
     if not rows:
         hint = (
-            "each line must be an object, or the file an array of them"
+            "expected one object per line, or an array of objects"
             if "JSON" in file.format
-            else next(map(str, sample), "it has no more than the names of columns")
+            else next(map(str, sample), "it contains only a header")
         )
         raise InvalidInputError(f"{file.path} has no record that can be read as {file.format}; {hint}")
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
     finder.use_named(file.path, named)
     finder.find()
     columns = finder.columns
-    is_known = "messages" in columns or {"prompt", "answer"} <= columns.keys()
+    is_known = "messages" in columns or {"prompt", "completion"} <= columns.keys()
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
     if file.format == "JSON lines" and len(sample) == 1 and is_table:
         raise InvalidInputError(
-            f"{file.path} is one JSON object; an array of records is needed, or one in each line"
+            f"{file.path} is one JSON object; expected an array of records, or one record per line"
         )
     if not is_known:
         where = " in its first line" if file.format == "CSV" else ""
         raise InvalidInputError(
-            f"{file.path} has no columns for question and answer that are known by their names{where}; say "
-            "which they are: --column prompt=NAME --column answer=NAME (inside another field: OUTER.NAME)"
+            (
+                f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
+                "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME)"
+            )
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}
@@ -126,7 +128,7 @@ def describe_format(columns: Columns) -> str:
     """Return the common name of the dataset format with these columns, such as `Alpaca`."""
     main = [columns[role] for role in _MAIN_ROLES if role in columns]
     if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
-        return "several forms"
+        return "mixed formats"
     return _DATASET_FORMATS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
 
 
@@ -162,7 +164,7 @@ class _ColumnFinder:
 
     def find(self) -> None:
         """Detect the columns for the remaining roles."""
-        if self.columns.keys() & {"prompt", "answer"}:
+        if self.columns.keys() & {"prompt", "completion"}:
             self._find_prompt_columns()
         elif "messages" not in self.columns:
             self._detect("messages")
@@ -171,7 +173,7 @@ class _ColumnFinder:
         self._detect("system", "stratum")
 
     def _find_prompt_columns(self) -> None:
-        self._detect("prompt", "answer", "context", "options")
+        self._detect("prompt", "completion", "context", "options")
         if "instruction" in self._taken():
             self._detect("input", "history")
         # Columns a, b, c, … are options, unless `--column` gave them another role.
@@ -184,7 +186,7 @@ class _ColumnFinder:
         return any(
             all(
                 not row.isdisjoint(chain(*map(self._matching, COLUMN_ALIASES[part])))
-                for part in ("prompt", "answer")
+                for part in ("prompt", "completion")
             )
             for row in self._together
             if row.isdisjoint(columns)

@@ -107,7 +107,7 @@ def build_draft(
         stats.add(conversation)
     if not stats.records:
         raise InvalidInputError(
-            f"no record of the files has a question and an answer{_most_common_reason(rejected)}"
+            f"no record has both a prompt and a completion{_most_common_reason(rejected)}"
         )
     try:
         data, lengths = _sample_lengths(stats, "model", tokenizer, layouts)
@@ -139,7 +139,7 @@ def _sample_lengths(
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
     if not lengths:
-        raise InvalidInputError(f"no record of the files can be learnt from{_most_common_reason(rejected)}")
+        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
     return data, lengths
 
 
@@ -164,7 +164,7 @@ def _conversations(
 
 def _most_common_reason(rejected: Counter[str]) -> str:
     """Format the most frequent rejection reason as a suffix for an error message."""
-    return f"; mostly: {rejected.most_common(1)[0][0]}" if rejected else ""
+    return f"; most common reason: {rejected.most_common(1)[0][0]}" if rejected else ""
 
 
 def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
@@ -231,26 +231,26 @@ def render_draft(
         fitting: Fraction of the records that fit into `max_tokens`.
     """
     preset = select_preset(parameters)
-    completion = data.labels[0] if isinstance(data, ChoicesData) else "Its answer."
+    completion = data.labels[0] if isinstance(data, ChoicesData) else "Its completion."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
-# A draft of a task. Change what you like; docs/train.md says what there is to choose.
-# All networks of the task will read this.
+# A draft task spec. Edit it as needed; the task spec reference describes every key.
+# Every participating network can read this file.
 schema = "collegium.task/2"
-# Small letters, digits and "-".
+# Lowercase letters, digits and "-".
 name = "my-task"
-# One sentence, which each network sees before it approves; and a made-up record, never a patient's.
+# Shown to each network before it approves: one sentence, and a synthetic example (never real patient data).
 # purpose = "Suggests the ward for a new patient."
-# example = {{ text = "A made-up text.", completion = {_toml(completion)} }}
+# example = {{ text = "A synthetic text.", completion = {_toml(completion)} }}
 
 [base_model]
 source = {{ {fields} }}
-# "bfloat16" takes half the memory of "float32"; "nf4" an eighth, and needs collegium[nf4].
+# "bfloat16" needs half the memory of "float32"; "nf4" needs an eighth, and collegium[nf4].
 precision = "{preset.precision}"
 
 [adapter]
-# docs/adapters.md has other methods, and what to change with them.
-# Twice the rank can learn more from much data, and is twice as large. Alpha stays twice the rank.
+# Other methods: rslora, dora, ia3, prompt_tuning, prefix_tuning and full.
+# A higher rank has more capacity and a proportionally larger file. Keep alpha at twice the rank.
 method = "lora"
 rank = 16
 alpha = 32
@@ -259,33 +259,33 @@ layers_to_transform = "all"
 
 [data]
 {_data_lines(data)}
-# {math.floor(100 * fitting)} % of the records have at most so many tokens; more take more memory.
-# Of longer ones the end is cut off ("cut"), or they are left out ("skip").
+# {math.floor(100 * fitting)}% of the records fit into this length. Longer sequences need more memory.
+# Longer records are truncated ("cut") or left out ("skip").
 max_tokens = {max_tokens}
 too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _MIN_COVERAGE else "skip")}
-# A stratum with fewer records in a whole network does not count.
+# A stratum is ignored if the whole network has fewer records in it.
 min_stratum_records = 2
 
 [training]
-# Usual for {parameters / 1e9:.2g} billion parameters; larger models need smaller rates.
+# A typical value for {parameters / 1e9:.2g}B parameters; larger models need lower rates.
 learning_rate = {preset.learning_rate}
-# Of each hospital in a round.
+# Optimizer steps per hospital and round.
 steps = 10
 batch_size = 16
-# So many records of a batch are computed at once; fewer take less memory, and so does gradient_checkpointing.
-# The command genesis says what a step takes.
+# Examples per forward pass. To save memory, lower it or enable gradient_checkpointing.
+# `collegium task init-adapter` estimates the memory and time of a step.
 micro_batch_size = {suggest_micro_batch_size(max_tokens)}
 gradient_checkpointing = {_toml(preset.gradient_checkpointing)}
 seed = 1
 
 [training.schedule]
-# The rate rises for ten steps, then falls to a tenth; say in how many rounds.
+# Linear warmup, then decay to 10% of the peak over this many rounds.
 warmup_steps = 10
 shape = "cosine"
 rounds = 20
 
 [aggregation]
-# The mean of what the networks' adapters do to the model, and not of the numbers that they are made of.
+# Average the LoRA weight updates (B @ A) rather than the factors A and B separately.
 rule = "mean"
 space = "updates"
 """
@@ -295,29 +295,31 @@ def _data_lines(data: ChatData | ChoicesData) -> str:
     lines = [f"kind = {_toml(data.kind)}"]
     if isinstance(data, ChatData):
         lines.insert(
-            0, '# The model learns to write answers of any length ("chat"), not to choose ("choices").'
+            0, '# "chat" trains the model to generate completions; "choices" trains it to pick a label.'
         )
     else:
-        lines.insert(0, '# The model learns to choose one of the labels ("choices"), not to write ("chat").')
-    if data.template == "plain":
-        lines.append(
-            "# The base model has no chat template for such records: each text stands on a line of its own."
+        lines.insert(
+            0, '# "choices" trains the model to pick a label; "chat" trains it to generate completions.'
         )
+    if data.template == "plain":
+        lines.append("# The base model has no usable chat template, so messages are joined with newlines.")
     lines.append(f"template = {_toml(data.template)}")
     if data.system is not None:
         lines.append(f"system = {_toml(data.system)}")
     if isinstance(data, ChoicesData):
-        lines += ["# What the model is asked; {text} is the record's text.", f"prompt = {_toml(data.prompt)}"]
+        lines += ["# The prompt; {text} is replaced by the record's text.", f"prompt = {_toml(data.prompt)}"]
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
-            lines.append("# Some differ only in capitals. If they mean the same, leave one, also in prompt.")
+            lines.append(
+                "# Some labels differ only in case. Merge any that mean the same, in the prompt too."
+            )
         lines.append(f"labels = {_toml(data.labels)}")
         lines += [
-            "# If a label is no word that the model knows, say one for it:",
+            "# If a label is not a natural word, map it to one that the model should predict instead:",
             f'# label_words = {{ {_toml(data.labels[0])} = "another word" }}',
         ]
     elif data.strata is not None:
         lines += [
-            "# Each of these weighs the same, however many records it has.",
+            "# All strata are weighted equally in the loss, whatever their size.",
             f"strata = {_toml(data.strata)}",
         ]
     return "\n".join(lines)

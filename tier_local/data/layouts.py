@@ -65,11 +65,14 @@ class Conversation:
         if turns and turns[0]["role"] == "system":
             if turns[0]["content"] != data.system:
                 raise InvalidRecordError(
-                    "system", "another than the task's; a task of choices has one for all records"
+                    "system",
+                    "differs from the task's system prompt, which all records of a choices task share",
                 )
             turns = turns[1:]
         if [turn["role"] for turn in turns] != ["user", "assistant"]:
-            raise InvalidRecordError("messages", "a task of choices takes one question and one answer")
+            raise InvalidRecordError(
+                "messages", "a choices task needs exactly one user and one assistant message"
+            )
         letter, text = self.choice or ("", turns[1]["content"])
         label = letter if letter in data.labels else _match_label(text, data.labels)
         return _json({"text": turns[0]["content"], "label": label})
@@ -117,8 +120,10 @@ class Layout:
         # Use all rows, because files are often sorted by label.
         if (option_parser := infer_option_parser(layout._completions_with_options(file))) is None:
             raise InvalidInputError(
-                f"{file.path}: the answers are numbers, and none shows whether the first option is 0 or 1; "
-                "write letters"
+                (
+                    f"{file.path}: cannot tell whether the numeric answers count options from 0 or 1; use "
+                    "letters instead"
+                )
             )
         return replace(layout, option_parser=option_parser)
 
@@ -153,7 +158,7 @@ class Layout:
                 *(
                     [_turn("assistant", f"{choice[0]}. {choice[1]}")]
                     if choice
-                    else _turns("answer", self._value(fields, "answer"), "assistant")
+                    else _turns("completion", self._value(fields, "completion"), "assistant")
                 ),
             ]
         turns = _trim_turns(turns)
@@ -189,7 +194,7 @@ class Layout:
                 for role, text in (("user", prompt), ("assistant", completion))
             ]
         except (TypeError, ValueError):
-            raise InvalidRecordError("history", "no pairs of question and answer") from None
+            raise InvalidRecordError("history", "not a list of (prompt, completion) pairs") from None
 
     def _options(self, fields: Mapping[str, Any]) -> list[str]:
         columns = self.columns.get("options", ())
@@ -205,7 +210,7 @@ class Layout:
         if isinstance(found, Mapping):
             found = found["text"] if isinstance(found.get("text"), list) else _sort_options(found)
         if found is not None and not isinstance(found, list):
-            raise InvalidRecordError("options", "no list")
+            raise InvalidRecordError("options", "not a list")
         options = [_text("options", option) for option in found or ()]
         while options and not options[-1]:
             options.pop()
@@ -218,13 +223,13 @@ class Layout:
         for row in file.rows():
             with suppress(InvalidRecordError):
                 if isinstance(row.fields, Mapping):
-                    yield self._text(row.fields, "answer"), self._options(row.fields)
+                    yield self._text(row.fields, "completion"), self._options(row.fields)
 
     def _choice(self, fields: Mapping[str, Any], options: Sequence[str]) -> tuple[str, str]:
         """Return the letter and text of the option that the completion refers to."""
-        index = self.option_parser(self._text(fields, "answer"), options)
+        index = self.option_parser(self._text(fields, "completion"), options)
         if index is None:
-            raise InvalidRecordError("answer", "none of the options")
+            raise InvalidRecordError("completion", "matches none of the options")
         return ascii_uppercase[index], options[index]
 
 
@@ -258,7 +263,7 @@ def _sort_options(options: Mapping[str, Any]) -> list[Any]:
     if not all(len(letter) == 1 and letter in ascii_uppercase for letter in letters):
         return list(options.values())
     if "".join(letters) != ascii_uppercase[: len(letters)]:
-        raise InvalidRecordError("options", "a letter is missing, or there twice")
+        raise InvalidRecordError("options", "a letter is missing or repeated")
     return [options[name] for name in sorted(options, key=str.upper)]
 
 
@@ -310,7 +315,7 @@ def _turns(field: str, value: Any, role: str) -> list[Turn]:
     value = _parse_cell(value) if field == "messages" else value
     if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
-            raise InvalidRecordError(field, "no list of turns")
+            raise InvalidRecordError(field, "not a list of messages")
         turns = [
             _turn(
                 *(
@@ -327,7 +332,7 @@ def _turns(field: str, value: Any, role: str) -> list[Turn]:
     if not (text := _text(field, value)):
         raise InvalidRecordError(field, "empty")
     if field == "messages":
-        raise InvalidRecordError(field, "no list of turns; in a table it must be JSON")
+        raise InvalidRecordError(field, "not a list of messages; in a table, the cell must contain JSON")
     return [_turn(role, text)]
 
 
@@ -366,6 +371,6 @@ def _json(fields: Mapping[str, Any]) -> bytes:
     try:
         return json.dumps(fields, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        raise InvalidRecordError("the record", "it has bytes that are no characters") from None
+        raise InvalidRecordError("the record", "contains invalid Unicode") from None
     except TypeError:
         raise InvalidRecordError("messages", "neither text nor a number") from None

@@ -117,7 +117,7 @@ class RowFile:
             table = next((found for magic, found in _TABLE_MAGIC.items() if start.startswith(magic)), None)
             if table is not None:
                 if compression is not None:
-                    raise InvalidInputError(f"{path} is {table} inside {compression}; unpack it")
+                    raise InvalidInputError(f"{path} is {table} compressed with {compression}; unpack it")
                 return cls(path, table)
             encoding = _detect_encoding(path, compression, start)
             with _open_text(path, compression, encoding) as text:
@@ -126,7 +126,7 @@ class RowFile:
             raise InvalidInputError(f"{path} is empty")
         if len(_CONTROL.findall(head)) > _MAX_CONTROL * len(head):
             raise InvalidInputError(
-                f"{path} holds no text; JSON lines, a JSON array, CSV or Parquet is needed"
+                f"{path} is not a text file; use JSON lines, a JSON array, CSV or Parquet"
             )
         if head[0] in "{[":
             return cls(path, "JSON lines" if head[0] == "{" else "JSON array", compression, encoding)
@@ -177,7 +177,7 @@ def _translate_errors(path: Path) -> Iterator[None]:
         gzip.BadGzipFile,
         zipfile.BadZipFile,
     ) as error:
-        raise InvalidInputError(f"{path} is damaged, or not whole") from error
+        raise InvalidInputError(f"{path} is damaged or truncated") from error
     except OSError as error:
         raise InvalidInputError(f"cannot read {path}: {error.strerror or 'it is damaged'}") from error
 
@@ -207,12 +207,12 @@ def _open_zip_member(path: Path) -> IO[bytes]:
     if _IN_WORKBOOKS & {file.filename for file in files}:
         raise _workbook_error(path)
     if len(files) != 1 or files[0].flag_bits & 1:
-        raise InvalidInputError(f"{path} has several files in it, or a password; unpack it")
+        raise InvalidInputError(f"{path} contains several files or is encrypted; unpack it")
     return archive.open(files[0])
 
 
 def _workbook_error(path: Path) -> InvalidInputError:
-    return InvalidInputError(f"{path} is a workbook of Excel or its kin; save it as CSV")
+    return InvalidInputError(f"{path} is a spreadsheet workbook; save it as CSV")
 
 
 def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO[str]:
@@ -255,11 +255,7 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
 
 
 def _fields(value: object) -> Mapping[str, Any] | InvalidRecordError:
-    return (
-        value
-        if isinstance(value, dict)
-        else InvalidRecordError("the record", "not an object with named fields")
-    )
+    return value if isinstance(value, dict) else InvalidRecordError("the record", "not a JSON object")
 
 
 def _json_lines(text: IO[str]) -> Iterator[Row]:
@@ -285,7 +281,7 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
         if buffer[position : position + 1] == "]":
             if buffer[position + 1 :].strip() or text.read(_CHUNK_BYTES).strip():
                 raise InvalidInputError(
-                    f"{path} goes on behind its JSON array; write one array, or JSON lines"
+                    f"{path} has extra data after its JSON array; use a single array, or JSON lines"
                 )
             return
         try:
@@ -294,8 +290,10 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
             more = text.read(_CHUNK_BYTES)
             if not more or len(buffer) - position > _MAX_CHARACTERS:
                 raise InvalidInputError(
-                    f"{path} is no JSON from record {number} on, or not whole; "
-                    "as JSON lines, the others could be read"
+                    (
+                        f"{path} is invalid or truncated JSON from record {number} on; with JSON lines, only "
+                        "invalid records would be lost"
+                    )
                 ) from None
             buffer, position = buffer[position:] + more, 0
             continue
@@ -330,11 +328,13 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         except csv.Error:
             if reader.line_num - position > _MAX_LINES:
                 raise InvalidInputError(
-                    f"{path}: a quotation mark in line {position} or behind it is not closed, so that the "
-                    "records after it cannot be told apart"
+                    (
+                        f"{path}: unclosed quotation mark in line {position} or later; the rows after it cannot "
+                        "be separated"
+                    )
                 ) from None
             fault = InvalidRecordError(
-                "the record", 'its quotation marks do not match; one inside is written ""'
+                "the record", 'unbalanced quotation marks; write one inside a field as ""'
             )
             # Each of these lines may have been a record.
             yield from (Row(line, fault) for line in range(position, reader.line_num + 1))
@@ -344,10 +344,10 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         if names is None:
             names = [cell.strip() for cell in cells]
             if len(set(filter(None, names))) < sum(map(bool, names)):
-                raise InvalidInputError(f"{path}: two columns have the same name; change one")
+                raise InvalidInputError(f"{path}: two columns have the same name; rename one")
         elif len(cells) < len(names) or any(cells[len(names) :]):
             yield Row(
-                position, InvalidRecordError("the record", "not as many fields as the first line has names")
+                position, InvalidRecordError("the record", "the number of fields differs from the header")
             )
         else:
             yield Row(position, {n: None if c in _MISSING else c for n, c in zip(names, cells, strict=False)})
@@ -363,11 +363,11 @@ def _table_rows(path: Path, file_format: FileFormat) -> Iterator[Row]:
                 number += 1
                 yield Row(number, _decode_bytes(fields))
     except pyarrow.ArrowException as error:
-        raise InvalidInputError(f"{path} is damaged, or not whole") from error
+        raise InvalidInputError(f"{path} is damaged or truncated") from error
     except (OverflowError, ValueError) as error:
         # Databases store "never" as a timestamp outside the range of Python's datetime.
         raise InvalidInputError(
-            f"{path} has a time before the year 1 or after 9999, or in nanoseconds; leave its column out"
+            f"{path} has a timestamp outside the years 1 to 9999, or with nanoseconds; remove that column"
         ) from error
 
 

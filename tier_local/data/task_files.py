@@ -26,14 +26,16 @@ def read_draft(path: Path) -> TaskSpec:
     """
     draft = _parse_file(path)
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
-        raise InvalidInputError(f"draft {path}: base_model: an object with a source is needed")
+        raise InvalidInputError(f"draft {path}: base_model: expected an object with a source")
     for where, key in (
         (draft, "manifest"),
         (draft, "initial_adapter_digest"),
         (draft["base_model"], "digest"),
     ):
         if key in where:
-            raise InvalidInputError(f"draft {path}: {key}: init-adapter finds this out; leave it away")
+            raise InvalidInputError(
+                f"draft {path}: {key}: remove this field; `collegium task init-adapter` computes it"
+            )
     # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
     names = ("stand-in.lora_A.weight", "stand-in.lora_B.weight")
     stand_in = Manifest(tensors=tuple(TensorSpec(name=name, dtype="F32", shape=(1, 1)) for name in names))
@@ -47,7 +49,9 @@ def read_draft(path: Path) -> TaskSpec:
     except ProtocolError as error:
         raise InvalidInputError(f"draft {path}: {error}") from error
     except TypeError as error:
-        raise InvalidInputError(f"draft {path}: a date or time without quotation marks is in it") from error
+        raise InvalidInputError(
+            f"draft {path}: dates and times must be written in quotation marks"
+        ) from error
 
 
 def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:

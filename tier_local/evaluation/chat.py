@@ -36,7 +36,7 @@ class ChatSession:
         max_new_tokens = self._data.max_tokens - input_ids.shape[1]
         if max_new_tokens < 1:
             raise InvalidInputError(
-                f"this is longer than the task's {self._data.max_tokens} tokens; begin again"
+                f"the conversation exceeds max_tokens ({self._data.max_tokens}); start a new one"
             )
         max_new_tokens = max(map(len, self._models.encoder.label_token_ids), default=max_new_tokens)
         model = self._models.activate(self._name)

@@ -128,7 +128,7 @@ class ModelComparison:
         """Return each model's loss and correctness for every example."""
 
         def progress(done: int, total: int) -> None:
-            self._on_progress("reading", done, total)
+            self._on_progress("evaluating", done, total)
 
         return self._learner.evaluate_per_example(self._adapters, examples, progress)
 
@@ -141,7 +141,7 @@ class ModelComparison:
         def progress(delta: int) -> None:
             nonlocal done
             done += delta
-            self._on_progress("writing", done, total)
+            self._on_progress("generating", done, total)
 
         return {
             name: generate_completions(

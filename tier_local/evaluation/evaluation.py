@@ -164,7 +164,9 @@ def _evaluate_records(
     counts = np.bincount(strata_B)
     counted_B = counts[strata_B] >= data.min_stratum_records
     if not counted_B.any():
-        raise InvalidInputError(f"no stratum has the task's {data.min_stratum_records} records")
+        raise InvalidInputError(
+            f"no stratum has at least min_stratum_records ({data.min_stratum_records}) records"
+        )
     metrics = models.evaluate(encoded.examples)
     losses = {name: found.losses_nats[counted_B] for name, found in metrics.items()}
     columns = [MetricValues(Metric.LOSS_NATS, losses, strata_B[counted_B])]
@@ -287,7 +289,7 @@ def _evaluate_benchmark(
     ]
     if not fitting:
         raise InvalidInputError(
-            f"every question is longer than the {data.max_tokens} tokens that the model can read"
+            f"every question exceeds the model's context length of {data.max_tokens} tokens"
         )
     references = [questions[index].label for index in fitting]
     records = [Record(conversations[index], data.labels.index(questions[index].label)) for index in fitting]

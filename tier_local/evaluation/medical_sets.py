@@ -88,13 +88,11 @@ def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
                 _parse_pubmedqa(row) if which is MedicalSet.PUBMEDQA else _parse_multiple_choice(row)
             )
         except (ValueError, KeyError, TypeError):
-            raise InvalidInputError(
-                f"{path} {location}: none of the forms in which {which} is published"
-            ) from None
+            raise InvalidInputError(f"{path} {location}: not in a known format of {which}") from None
         max_options = max(max_options, options)
         questions.append(Question(f"{_INSTRUCTIONS[which]}\n{body}\nThe answer is:\n", answer))
     if not questions:
-        raise InvalidInputError(f"{path} holds no question")
+        raise InvalidInputError(f"{path} contains no question")
     labels = _PUBMEDQA_LABELS if which is MedicalSet.PUBMEDQA else tuple(_LETTERS[:max_options])
     return Benchmark(tuple(questions), labels)
 

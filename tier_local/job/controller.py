@@ -288,7 +288,7 @@ def _select_replies(job: JobFile, by_site: Mapping[str, FetchedReply]) -> _Selec
     failures = {site: decode_failure(response.meta) for site, response in by_site.items()}
     replies = {site: response for site, response in by_site.items() if failures[site] is None}
     left_out: dict[str, ExclusionReason] = {
-        site: "failed" if site in by_site else "no answer" for site in sorted(set(job.sites) - replies.keys())
+        site: "failed" if site in by_site else "no reply" for site in sorted(set(job.sites) - replies.keys())
     }
     if len(replies) < job.min_sites:
         for site in left_out:

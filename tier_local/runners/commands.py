@@ -246,8 +246,10 @@ def run_job(request: JobRequest) -> JobResult:
     # On the disk: this process itself may have said that it does without torch.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
         raise InvalidInputError(
-            f"in the environment {request.network.environment} the hospitals work on this machine: "
-            "install collegium[hospital] here"
+            (
+                f"the {request.network.environment} environment runs the sites on this machine: install "
+                "collegium[hospital] here"
+            )
         )
     started = time.monotonic()
     request.check_deadline()

@@ -54,7 +54,7 @@ def hospital_checks(
         *_check_connection(hospital, settings_file, now),
     ]
     if spec is None:
-        found.append(note("task", "the network has asked about none yet; --task FILE checks one"))
+        found.append(note("task", "the network has not requested a task yet; use --task FILE to check one"))
     elif all_pass(own):
         found += _check_dry_run(hospital, spec)
     return found
@@ -81,7 +81,7 @@ def _check_policy(hospital: HospitalSettings) -> str:
         raise InnerRoundError(f"in {file}, `datasets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
     if not has_dedicated_folder(hospital.site_file(), file):
-        found += "; it lies among other files: start the site again when another file takes its place"
+        found += "; its folder contains other files, so restart the site after replacing the policy file"
     return found
 
 
@@ -97,8 +97,10 @@ def _check_approvals(hospital: HospitalSettings) -> Check:
 def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
     with lock_egress_log(hospital.state_folder) as log:
         if (behind_s := log.newest_unix_s - now.timestamp()) > CLOCK_TOLERANCE_S:
-            raise InnerRoundError(f"this machine's clock is {behind_s:.0f} s behind its newest row: set it")
-        return f"{len(log.rows)} rows, as they were written"
+            raise InnerRoundError(
+                f"this machine's clock is {behind_s:.0f} s behind the newest log entry: correct the clock"
+            )
+        return f"{len(log.rows)} rows, intact"
 
 
 def _check_withdrawals(hospital: HospitalSettings) -> str:
@@ -128,9 +130,9 @@ def _check_connection(hospital: HospitalSettings, settings_file: Path, now: date
         yield failed("certificate", str(error))
         return
     if (process := get_running_pid(kit)) is None:
-        yield note("site", "it does not run: start it with `collegium hospital start`, or its unit")
+        yield note("site", "not running: start it with `collegium hospital start` or its systemd unit")
     else:
-        yield ok("site", f"it runs as process {process}")
+        yield ok("site", f"running as process {process}")
 
 
 def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:

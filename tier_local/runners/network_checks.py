@@ -93,7 +93,7 @@ def _check_dry_run(
     for site in connected:
         own = [each for each in objections if each.site == site]
         if not own:
-            yield ok(site, "it would train and vote: policy, base model and number of records fit the task")
+            yield ok(site, "ready to train and vote: policy, base model and number of records fit the task")
         else:
             yield (failed if site in unable and not are_enough else note)(site, _format_objections(own))
 
@@ -103,4 +103,4 @@ def _format_objections(objections: Sequence[DryRunFailure]) -> str:
     for each in objections:
         works.setdefault(each.message, []).append(JOB_KIND_LABELS[each.kind])
     summary = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
-    return f"{summary}; `collegium hospital doctor` at {objections[0].site} says more"
+    return f"{summary}; run `collegium hospital doctor` at {objections[0].site} for details"

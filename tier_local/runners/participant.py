@@ -78,7 +78,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
             has_settled |= exit_code < 0 or time.monotonic() - started_s > _STARTUP_SECONDS
             if not has_settled:
                 raise JobFailedError(message)
-            sys.stderr.write(f"{message}; it is started again\n")
+            sys.stderr.write(f"{message}; restarting it\n")
             if _wait_for_signal(stop_signals, _RESTART_SECONDS):
                 return
 
@@ -99,7 +99,7 @@ def _run(
         if (exit_code := process.poll()) is not None:
             return exit_code
         if not tree.has_watchdog:
-            raise JobFailedError("the guardian of the kit's processes was killed")
+            raise JobFailedError("the watchdog of the kit's processes was killed")
     return None
 
 
@@ -156,7 +156,9 @@ def _wait_for_signal(signals: "SimpleQueue[int]", timeout_seconds: float) -> boo
 
 def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
     if not try_lock(lock):
-        raise AlreadyRunningError(f"the kit {kit.folder} runs already, as process {get_running_pid(kit)}")
+        raise AlreadyRunningError(
+            f"the kit {kit.folder} is already running as process {get_running_pid(kit)}"
+        )
     lock.truncate(0)
     lock.write(str(os.getpid()).encode())
     lock.flush()
@@ -194,7 +196,7 @@ def build_command(kit: Kit) -> list[str]:
     """
     if kit.role is Role.ADMIN:
         raise InvalidInputError(
-            f"{kit.folder} is the kit of a {kit.role}; only a server and a site are started"
+            f"{kit.folder} has the role {kit.role}; only a server or site kit can be started"
         )
     own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
     return [

@@ -88,7 +88,7 @@ def _make_kits(request: JobRequest, scratch: Path) -> dict[str, Kit]:
     kits = provision_locally(scratch, _PROJECT, _HOST, port, sorted(site.name for site in network.sites)).kits
     for site in network.sites:
         if site.data_folder is None or network.model_cache is None:
-            raise InvalidInputError("the network file says nothing of the sites' folders")
+            raise InvalidInputError("the network file must set model_cache and each site's data_folder")
         kit = kits[site.name]
         kit.write_site_file(
             SiteFile(

@@ -114,7 +114,7 @@ def open_session(request: JobRequest) -> Iterator[Any]:
         JobFailedError: The server is unreachable or rejects the request. Session calls raise this too.
     """
     if request.network.admin_kit is None:
-        raise InvalidInputError("the network file names no admin_kit")
+        raise InvalidInputError("the network file must set admin_kit")
     left_s = request.deadline_unix_s - time.time()
     kit = Kit.load(request.network.admin_kit)
     with _redirect_output(request), admin_session(kit, max(1.0, min(CONNECT_SECONDS, left_s))) as session:
@@ -162,7 +162,7 @@ def _wait_for_job(session: Any, request: JobRequest, job_id: str) -> str:
         try:
             request.check_deadline()
             if status == _SUBMITTED and _is_too_late(request):
-                raise JobFailedError(f"fewer than {request.network.required_sites} sites are there to answer")
+                raise JobFailedError(f"fewer than {request.network.required_sites} sites are connected")
         except (DeadlineExceededError, JobFailedError):
             with contextlib.suppress(JobNotFound, JobNotRunning):
                 session.abort_job(job_id)
@@ -179,7 +179,7 @@ def _download(session: Any, job_id: str) -> tuple[Outcome, memoryview | None]:
             result = Path(session.download_job_result(job_id, destination=str(Path(scratch) / "result")))
         except InternalError as error:
             # The server is reachable; it has lost the result.
-            raise _OutcomeLostError(f"the outcome of the job {job_id} is not to be had: {error}") from error
+            raise _OutcomeLostError(f"cannot download the outcome of the job {job_id}: {error}") from error
         outcomes = sorted(result.rglob(OUTCOME_FILE))
         if not outcomes:
             raise _OutcomeLostError(f"the job {job_id} ended without an outcome")

@@ -112,7 +112,7 @@ def _write_site_files(request: JobRequest, scratch: Path) -> None:
     network = request.network
     for site in network.sites:
         if site.data_folder is None or network.model_cache is None:
-            raise InvalidInputError("the network file says nothing of the simulator's folders")
+            raise InvalidInputError("the network file must set model_cache and each site's data_folder")
         SiteFile(
             site=site.name,
             data_folder=site.data_folder,
@@ -172,7 +172,7 @@ class ProcessMonitor:
     def failure(self) -> JobFailedError | None:
         """Return the error that prevents the job from finishing, or None."""
         if not self._tree.has_watchdog:
-            return JobFailedError("the guardian of the job's processes was killed")
+            return JobFailedError("the watchdog of the job's processes was killed")
         started = {site: file.read_text() for site, file in self._process_files.items() if file.exists()}
         late = sorted(self._process_files.keys() - started.keys())
         if (exit_code := self._simulator.poll()) is not None:
@@ -181,7 +181,7 @@ class ProcessMonitor:
         # A file that is just being written is empty.
         dead = [site for site, process in started.items() if process and not is_alive(int(process))]
         if len(self._process_files) - len(dead) < self._min_sites:
-            return JobFailedError(f"no answer from {dead[0]}: {PROCESS_KILLED_MESSAGE}")
+            return JobFailedError(f"no reply from {dead[0]}: {PROCESS_KILLED_MESSAGE}")
         could_answer = len(self._process_files) - len(dead) - len(late)
         return self._too_late(late) if started and could_answer < self._min_sites else None
 

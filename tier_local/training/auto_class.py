@@ -34,4 +34,4 @@ def resolve_auto_class(config: PretrainedConfig) -> AutoClassName:
         and type(config.get_text_config()) in MODEL_FOR_CAUSAL_LM_MAPPING
     ):
         return "AutoModelForImageTextToText"
-    raise InvalidInputError(f"a {config.model_type} is no causal language model of transformers")
+    raise InvalidInputError(f"{config.model_type} is not a causal language model in Transformers")

@@ -133,7 +133,7 @@ def load_tokenizer(folder: Path) -> PreTrainedTokenizerFast:
         raise InvalidInputError(f"the base model's tokenizer cannot be read: {reason}") from error
     if not tokenizer.is_fast:
         raise InvalidInputError(
-            "the base model's tokenizer has no tokenizer.json; save it with transformers once"
+            "the base model has no fast tokenizer (tokenizer.json); load and save it once with Transformers"
         )
     tokenizer.backend_tokenizer.no_truncation()
     tokenizer.backend_tokenizer.no_padding()
@@ -160,15 +160,11 @@ def get_chat_template(tokenizer: PreTrainedTokenizerFast) -> str:
         InvalidInputError: The tokenizer has no chat template, or several and no default.
     """
     if tokenizer.chat_template is None:
-        raise InvalidInputError(
-            'the base model has no chat template; the task\'s data needs "template": "plain"'
-        )
+        raise InvalidInputError('the base model has no chat template; set data.template to "plain"')
     try:
         template: str = tokenizer.get_chat_template()
     except ValueError as error:
-        raise InvalidInputError(
-            "the base model has several chat templates, and none is its default"
-        ) from error
+        raise InvalidInputError("the base model has several chat templates and no default") from error
     return _DISABLE_THINKING + template if "enable_thinking" in template else template
 
 
@@ -204,7 +200,7 @@ class Encoder:
         self._bos_prefix = first if first == [tokenizer.bos_token_id] else []
         if self._render([_message("user", "x")]) == self._render([_message("user", "y")]):
             raise InvalidInputError(
-                'the base model\'s chat template leaves out texts; the task\'s data needs "template": "plain"'
+                'the base model\'s chat template drops message content; set data.template to "plain"'
             )
         self.label_token_ids: tuple[tuple[int, ...], ...] = ()
         """Token ids of each label in a classification task; empty in a chat task."""
@@ -212,8 +208,10 @@ class Encoder:
             self.label_token_ids = self._encode_labels(data)
         elif self.end_of_turn_token_id is None:
             raise InvalidInputError(
-                "no token ends an answer, so that the model would never stop; name one as eos_token in the "
-                "tokenizer_config.json of its folder, and add that under a new name"
+                (
+                    "the base model has no end-of-turn token, so it would never stop generating; set eos_token "
+                    "in its tokenizer_config.json, and add the model under a new name"
+                )
             )
 
     def encode(
@@ -251,7 +249,7 @@ class Encoder:
                 found.records.append(record)
                 found.completion_lengths.append(int(full.loss_mask.sum()))
         if not found.examples and on_unusable is None:
-            raise InvalidInputError(f"every record is longer than the task's {self._data.max_tokens} tokens")
+            raise InvalidInputError(f"every record is longer than max_tokens ({self._data.max_tokens})")
         return replace(found, too_long=len(records) - unusable - len(found.examples))
 
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
@@ -303,8 +301,10 @@ class Encoder:
                 spans.append((len(prompt), self._end_of_turn(completed)))
             elif is_last:
                 raise InvalidInputError(
-                    "the base model's chat template changes a conversation when it is answered, so that no "
-                    'part of it is the answer; the task\'s data needs "template": "plain"'
+                    (
+                        "the base model's chat template renders the prompt differently once a completion "
+                        'follows, so the loss mask cannot be built; set data.template to "plain"'
+                    )
                 )
         tokens, starts, ends = self._tokenize(full)
         loss_mask = np.zeros(len(tokens), dtype=np.bool_)
@@ -354,14 +354,15 @@ class Encoder:
                 # The tokenizer merges across the boundary, but the model has already seen the prompt.
                 answers.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
         if len(set(answers)) != len(answers) or () in answers:
-            raise InvalidInputError(
-                "two labels of the task are the same tokens to the base model's tokenizer"
-            )
+            raise InvalidInputError("two labels have the same tokens in the base model's tokenizer")
         if any(other[: len(one)] == one for one, other in pairwise(sorted(answers))):
             # Without an end token, "urgent" would always be at least as likely as "urgent surgery".
             if self.end_of_turn_token_id is None:
                 raise InvalidInputError(
-                    "a label begins another one, and the base model has no token that ends an answer"
+                    (
+                        "one label is a prefix of another, and the base model has no end-of-turn token to "
+                        "separate them"
+                    )
                 )
             answers = [(*label, self.end_of_turn_token_id) for label in answers]
         return tuple(answers)
@@ -390,7 +391,7 @@ class Encoder:
                 first = f"{messages[0]['content']}\n\n{messages[1]['content']}"
                 return self._render([messages[1] | {"content": first}, *messages[2:]], add_generation_prompt)
             raise InvalidInputError(
-                f"the base model's chat template refuses the record: {type(error).__name__}"
+                f"the base model's chat template rejects the record: {type(error).__name__}"
             ) from None
 
     def _apply_template(self, messages: list[dict[str, str]], add_generation_prompt: bool) -> str:

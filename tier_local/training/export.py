@@ -68,7 +68,7 @@ def export_adapter(
         InvalidInputError: The task uses full fine-tuning, which has no PEFT adapter.
     """
     if isinstance(spec.adapter, FullFineTuning):
-        raise InvalidInputError("full fine-tuning gives a whole model and no adapter; take --merged")
+        raise InvalidInputError("full fine-tuning has no separate adapter to export; use --merged")
     model = load_model_as_stored(model_folder)
     tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
     wrapped: Any = attach(model, spec.adapter).module
@@ -102,7 +102,7 @@ def export_merged(
     """
     if isinstance(spec.adapter, PromptTuning | PrefixTuning):
         raise InvalidInputError(
-            f"{spec.adapter.method} changes no weights that could be merged; leave out --merged"
+            f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
     model = load_model_as_stored(model_folder)
     tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)

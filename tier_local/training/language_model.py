@@ -95,7 +95,7 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
         )
     if loading_info["mismatched_keys"]:
         name = min(loading_info["mismatched_keys"])[0]
-        raise JobFailedError(f"the base model's {name} has not the shape that its {CONFIG_FILE} says")
+        raise JobFailedError(f"the shape of the base model's {name} does not match its {CONFIG_FILE}")
     model.requires_grad_(False)
     model.eval()
     for layer in model.modules():
@@ -122,7 +122,9 @@ class LanguageModel:
             # Llama 4's `get_decoder` looks up the wrong attribute.
             self._decoder = getattr(model, "model", model)
         if self._decoder is model:
-            raise InvalidInputError(f"a {model.config.model_type} has no decoder apart from its output layer")
+            raise InvalidInputError(
+                f"cannot separate the decoder of this {model.config.model_type} model from its LM head"
+            )
         self._output_type: type[Any] | None = None
         self._max_packed_tokens = 0
 
@@ -157,14 +159,14 @@ class LanguageModel:
             return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
         finally:
             hook.remove()
-        raise RuntimeError("the forward pass ended without a call of the decoder")
+        raise RuntimeError("the forward pass did not call the decoder")
 
     def logits(self, hidden_NH: Tensor) -> Tensor:
         """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
 
         Includes the model's own logit scaling and soft-capping. Call `hidden_states` at least once before.
         """
-        assert self._output_type is not None, "hidden comes first"
+        assert self._output_type is not None, "call hidden_states first"
         with self._stub_decoder(self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))):
             # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
@@ -197,7 +199,9 @@ def _nf4_config() -> object:
     try:
         import bitsandbytes  # noqa: F401
     except ImportError as error:
-        raise InvalidInputError("the precision nf4 needs the package bitsandbytes at the site") from error
+        raise InvalidInputError(
+            "the precision nf4 needs bitsandbytes at the site: install collegium[nf4]"
+        ) from error
     from transformers import BitsAndBytesConfig
 
     return BitsAndBytesConfig(

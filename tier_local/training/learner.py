@@ -247,15 +247,15 @@ class Learner:
             )
             for group, (places, batch) in product(groups, batches):
                 input_ids_BT = self._input_ids(batch)
-                below = None if shared is None else shared.below(input_ids_BT)
+                lower_BTH = None if shared is None else shared.forward_lower(input_ids_BT)
                 for name in group:
                     if name != loaded:
                         self._adapter.load(adapters[name])
                         loaded = name
                     hidden_BTH = (
                         self._model.hidden_states(input_ids_BT)
-                        if shared is None or below is None
-                        else shared.forward_upper(input_ids_BT, below)
+                        if shared is None or lower_BTH is None
+                        else shared.forward_upper(input_ids_BT, lower_BTH)
                     )
                     self._accumulate(
                         metrics[name], places, hidden_BTH, self._objective.target_positions(batch)

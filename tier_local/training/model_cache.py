@@ -58,7 +58,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
             raise missing from error
         if found != wanted.digest:
             raise InvalidInputError(
-                f"{wanted.source} holds a model with digest {found}, the task says {wanted.digest}"
+                f"{wanted.source} has the digest {found}, but the task requires {wanted.digest}"
             )
     _require_unchanged(wanted.source, wanted.digest, cache)
     return folder
@@ -106,8 +106,10 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         if cached_digest not in (None, digest):
             # Drafts name a model only by its source, so a source must not change its meaning.
             raise InvalidInputError(
-                f"{source} is another model in {cache} already; take this one under a name of its own: "
-                f"collegium local model add folder:NAME --at {folder} --model-cache {cache}"
+                (
+                    f"{source} already names another model in {cache}; add this one under a new name: collegium "
+                    f"local model add folder:NAME --at {folder} --model-cache {cache}"
+                )
             )
         atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
         return digest
@@ -211,8 +213,10 @@ def _lock(cache: Path) -> Iterator[None]:
         file = (cache / _LOCK_FILE).open("w")
     except OSError as error:
         raise _ReadOnlyCacheError(
-            f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user who can, "
-            "or name another folder"
+            (
+                f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user with "
+                "write access, or choose another folder"
+            )
         ) from error
     with file:
         wait_for_lock(file)

@@ -53,8 +53,8 @@ class ModelCard:
         source = str(spec.base_model.source)
         rows = [
             ("base model", f"`{self.base}`" + ("" if self.base == source else f" ({source})")),
-            ("digest of the base model's files", f"`{spec.base_model.digest}`"),
-            ("precision in training", spec.base_model.precision),
+            ("base model digest", f"`{spec.base_model.digest}`"),
+            ("training precision", spec.base_model.precision),
             ("adapter", f"{spec.adapter.method}{', merged into the model' if self.is_merged else ''}"),
             ("task", f"`{spec.name}`, digest `{spec.digest}`"),
         ]
@@ -77,8 +77,8 @@ class ModelCard:
             )
         return (
             f"from peft import PeftConfig, PeftModel\n{imports}",
-            "named = PeftConfig.from_pretrained(folder)\n"
-            f"base = {self.loader}.from_pretrained(named.base_model_name_or_path, revision=named.revision)\n"
+            "peft = PeftConfig.from_pretrained(folder)\n"
+            f"base = {self.loader}.from_pretrained(peft.base_model_name_or_path, revision=peft.revision)\n"
             "model = PeftModel.from_pretrained(base, folder)",
         )
 
@@ -96,15 +96,15 @@ tokenizer = AutoTokenizer.from_pretrained(folder)
 
 text = "Your question"
 messages = {messages}
-asked = tokenizer.apply_chat_template(
+inputs = tokenizer.apply_chat_template(
     messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
 )
-how = GenerationConfig.from_pretrained(folder)
-written = model.generate(**asked, generation_config=how)
-print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_tokens=True))
+config = GenerationConfig.from_pretrained(folder)
+output = model.generate(**inputs, generation_config=config)
+print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))
 ```
 
-{note}The generation configuration holds the tokens that end an answer. Give it to the tool that you use.
+{note}Always pass the generation config to your inference tool: it defines the stop tokens.
 """
 
     def _prompt_example(self, supports_system_role: bool) -> tuple[str, str]:
@@ -113,7 +113,7 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
         if isinstance(data, ChoicesData):
             # The task's author chose the labels: keep them from injecting lines.
             sentence = (
-                f"The model was taught to answer with one of: {sanitize_line(', '.join(data.completions))}. "
+                f"The model was trained to answer with one of: {sanitize_line(', '.join(data.completions))}. "
             )
             if data.prompt != "{text}":
                 content = f"{data.prompt!r}.replace('{{text}}', text)"
@@ -125,9 +125,9 @@ print(tokenizer.decode(written[0, asked["input_ids"].shape[1] :], skip_special_t
         return sentence, f'[{{"role": "user", "content": {data.system + chr(10) * 2!r} + {content}}}]'
 
 
-_LIMITATIONS = """## Limits
+_LIMITATIONS = """## Limitations
 
-This is a research result and no medical device. It can be wrong, and it can say wrong things fluently: a
-professional must check every answer. It knows what its base model and these hospitals' records hold, and may
-do worse for other patients, languages and times. The licence of the base model holds for it too.
+This is a research model, not a medical device. Its output can be fluent and still wrong, so a professional
+must check it. It reflects its base model and the participating hospitals' records, and may perform worse for
+other patients, languages or periods. The base model's licence also applies to this model.
 """

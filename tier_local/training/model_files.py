@@ -63,10 +63,12 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
     if not (folder / CONFIG_FILE).is_file():
         if (folder / "adapter_config.json").is_file():
             raise InvalidInputError(
-                f"{folder} has an adapter and no model; merge the two first: merge_and_unload of PEFT, then "
-                "save_pretrained"
+                (
+                    f"{folder} contains an adapter, not a model; merge it first with PEFT's merge_and_unload, "
+                    "then call save_pretrained"
+                )
             )
-        raise InvalidInputError(f"{folder} is no model's folder: it has no {CONFIG_FILE}")
+        raise InvalidInputError(f"{folder} is not a model folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))
     small = tuple(name for name in SMALL_FILES if (folder / name).is_file())
     if not set(small) & set(_TOKENIZER_FILES):
@@ -126,11 +128,13 @@ def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] =
     for name in list_model_files(source):
         file = (source / name).resolve()
         if not file.is_relative_to(root):
-            raise InvalidInputError(f"{source / name} is a link out of the folder; put the file itself there")
+            raise InvalidInputError(
+                f"{source / name} is a symlink out of the folder; replace it with the file itself"
+            )
         try:
             with file.open("rb") as opened:
                 if opened.read(len(_LFS_POINTER)) == _LFS_POINTER:
-                    raise InvalidInputError(f"{source / name} is not the file itself: git lfs pull gets it")
+                    raise InvalidInputError(f"{source / name} is a Git LFS pointer; run git lfs pull")
             put(file, target / name)
         except OSError as error:
             raise InvalidInputError(f"cannot copy {source / name}: {error.strerror}") from error
@@ -203,14 +207,16 @@ def _weight_files(folder: Path) -> Iterator[str]:
         yield INDEX_FILE
         for name in sorted(read_shard_names(index)):
             if not (folder / name).is_file():
-                raise InvalidInputError(f"the model in {folder} lacks its weights {name}")
+                raise InvalidInputError(f"the model in {folder} lacks the weights file {name}")
             yield name
     elif (folder / WEIGHTS_FILE).is_file():
         yield WEIGHTS_FILE
     elif any(next(folder.glob(pattern), None) for pattern in _PICKLED):
         raise InvalidInputError(
-            f"the weights in {folder} are pickled, which can run code; save them as safetensors "
-            "(save_pretrained of transformers does), or take a revision that has them"
+            (
+                f"the weights in {folder} are pickled, and loading them could run code; convert them to "
+                "safetensors with save_pretrained, or use a revision that has safetensors"
+            )
         )
     else:
         raise InvalidInputError(f"the model in {folder} has no weights; {WEIGHTS_FILE} is needed")
@@ -225,10 +231,10 @@ def read_shard_names(index: Path) -> set[str]:
     try:
         names = set(json.loads(index.read_bytes())["weight_map"].values())
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise InvalidInputError(f"{index} is no index of weights") from error
+        raise InvalidInputError(f"{index} is not a valid safetensors index") from error
     for name in names:
         if not isinstance(name, str) or Path(name).name != name or not name.endswith(".safetensors"):
-            raise InvalidInputError(f"{index} names a file that is no safetensors file beside it")
+            raise InvalidInputError(f"{index} must list only safetensors files in its own folder")
     return names
 
 

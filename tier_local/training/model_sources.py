@@ -49,7 +49,9 @@ def fetch(source: Source, folder: Path | None, target: Path) -> None:
     match source:
         case FolderSource():
             if folder is None:
-                raise InvalidInputError(f"where {source} is, this machine does not know")
+                raise InvalidInputError(
+                    f"the path of {source} on this machine is unknown; pass it with --at FOLDER"
+                )
             copy_model(folder, target)
         case HubSource():
             _from_hub(source, target)
@@ -118,10 +120,10 @@ def _download_file(name: str, file: str, **options: Any) -> Path | None:
         if isinstance(found, GatedRepoError):
             reason = f"accept its terms at https://huggingface.co/{name}, then sign in here: hf auth login"
         elif isinstance(found, RepositoryNotFoundError):
-            reason = "it has no such model; if it is a private one, sign in: hf auth login"
+            reason = "no such model; if it is private, sign in: hf auth login"
         else:
             reason = next(iter(str(found or error).splitlines()), type(error).__name__)
-        raise InvalidInputError(f"cannot get {name} from the hub: {reason}") from error
+        raise InvalidInputError(f"cannot download {name} from the Hugging Face Hub: {reason}") from error
 
 
 def _from_package(source: PackageSource, target: Path) -> None:
@@ -143,7 +145,7 @@ def _from_package(source: PackageSource, target: Path) -> None:
             _from_gguf(Path(joined.name), target)
     else:
         raise InvalidInputError(
-            f"{source} holds no model: a folder with {CONFIG_FILE}, or one GGUF file, is needed"
+            f"{source} contains no model: expected a folder with {CONFIG_FILE}, or one GGUF file"
         )
 
 
@@ -185,13 +187,17 @@ def _require_causal_language_model(folder: Path) -> None:
         config = AutoConfig.from_pretrained(folder, trust_remote_code=False, local_files_only=True)
     except (ValueError, OSError, KeyError) as error:
         raise InvalidInputError(
-            f"this version of transformers does not know the model's architecture, and code that comes with "
-            f"a model is not run: {str(error).strip().splitlines()[0]}"
+            (
+                "this version of Transformers does not support the model's architecture, and remote code is "
+                f"never run: {str(error).strip().splitlines()[0]}"
+            )
         ) from error
     resolve_auto_class(config)
     stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
     if stored not in (None, "bitsandbytes"):
         raise InvalidInputError(
-            f"the model's weights are stored as {stored}, through which not every machine can train; take "
-            "its version in bfloat16, of which the precision nf4 makes 4 bits"
+            (
+                f"the model is quantized with {stored}, which not every machine can train; use its bfloat16 "
+                "version, with the precision nf4 for 4-bit training"
+            )
         )

@@ -68,12 +68,14 @@ def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTo
         try:
             used_ids |= set(tokenizer.apply_chat_template(probe, return_dict=False))
         except TemplateError as error:
-            raise InvalidInputError(f"the model's chat template is no template: {error}") from error
+            raise InvalidInputError(f"the model's chat template is invalid: {error}") from error
     vocab_size = len(model.get_input_embeddings().weight)
     if max(used_ids) >= vocab_size:
         raise InvalidInputError(
-            f"the tokenizer writes token {max(used_ids)}, and the model has {vocab_size}; "
-            "they do not belong together"
+            (
+                f"the tokenizer does not match the model: it emits token id {max(used_ids)}, but the model has "
+                f"{vocab_size} embeddings"
+            )
         )
 
 
@@ -88,15 +90,17 @@ def _require_causal(model: PreTrainedModel, language_model: LanguageModel, token
     finally:
         hook.remove()
     if not hidden_1TH.isfinite().all():
-        raise InvalidInputError("the model's weights are broken: what it computes are no numbers")
+        raise InvalidInputError("the model's weights are broken: its output contains NaN or infinity")
     # Weighted, because the plain sum of a normalized state is constant.
     weights_H = torch.linspace(-1, 1, hidden_1TH.shape[-1], dtype=hidden_1TH.dtype)
     (hidden_1TH[:, :-1] * weights_H).sum().backward()  # type: ignore[no-untyped-call]
     gradient_1TH = seen[0].grad
     if gradient_1TH is None or gradient_1TH[:, -1].any():
         raise InvalidInputError(
-            f"a {model.config.model_type} reads ahead, and would see the answers that it is to learn; "
-            "take a causal language model"
+            (
+                f"this {model.config.model_type} model attends to later tokens and would see its targets; use a "
+                "causal language model"
+            )
         )
 
 
@@ -106,5 +110,8 @@ def _require_separable_head(model: PreTrainedModel, language_model: LanguageMode
         split_TV = language_model.logits(language_model.hidden_states(tokens_1T)[0])
     if (split_TV - full_TV).float().norm() > _RELATIVE_TOLERANCE * full_TV.float().norm():
         raise InvalidInputError(
-            f"what a {model.config.model_type} does behind its decoder is not known; take another model"
+            (
+                f"cannot run the LM head of this {model.config.model_type} model separately from its decoder; "
+                "use another model"
+            )
         )

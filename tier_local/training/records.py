@@ -150,7 +150,7 @@ def _read(
     except OSError as error:
         raise InvalidInputError(f"cannot read the records {path}: {error.strerror}") from error
     if not records and on_unusable is None:
-        raise InvalidInputError(f"{path} holds no record")
+        raise InvalidInputError(f"{path} contains no record")
     return records
 
 
@@ -188,10 +188,10 @@ class RecordReader:
         turns = roles[1:] if roles[0] == "system" else roles
         if turns != ["user", "assistant"] * (len(turns) // 2) or not turns:
             raise InvalidRecordError(
-                "messages", "user and assistant take turns, and the assistant has the last word"
+                "messages", "roles must alternate between user and assistant, and end with assistant"
             )
         if any(not message.content.strip() for message in parsed.messages):
-            raise InvalidRecordError("messages", "one is empty")
+            raise InvalidRecordError("messages", "a message is empty")
         if not self._has_strata:
             return Record(parsed.messages, 0)
         stratum = None if parsed.stratum is None else self._strata.get(parsed.stratum)
@@ -204,7 +204,7 @@ def _parse_line(
     kind: type[_ClassificationLine] | type[_ChatLine], line: bytes
 ) -> _ClassificationLine | _ChatLine:
     if len(line) > MAX_RECORD_BYTES:
-        raise InvalidRecordError("the line", f"a record has at most {MAX_RECORD_BYTES} bytes")
+        raise InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
     try:
         return kind.model_validate_json(line)
     except ValidationError as error:

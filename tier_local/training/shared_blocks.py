@@ -45,7 +45,7 @@ class SharedBlocks:
                 self._model.hidden_states(input_ids_BT)
             except _BlockReached as reached:
                 return reached.hidden
-        raise RuntimeError("the forward pass ended without a call of the first adapted block")
+        raise RuntimeError("the forward pass did not call the first adapted block")
 
     def forward_upper(self, input_ids_BT: Tensor, cached_BTH: Tensor) -> Tensor:
         """Continue from `forward_lower`'s output with the current adapter; return `(B, T, H)` states."""

@@ -236,7 +236,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
         for process in frozen:
             os.kill(process, signal.SIGCONT)
     report = report_in(tmp_path / "without")
-    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no answer"})
+    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
 
     assert (again.returncode, again.stderr) == (0, "")
     assert report_in(tmp_path / "again") | {"seconds": 0} == report | {"seconds": 0}
@@ -255,7 +255,7 @@ def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federatio
     os.kill(int(process_file.read_text()), signal.SIGKILL)
     assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
     report = report_in(tmp_path)
-    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no answer"})
+    assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
     with federation.session() as session:
         assert len(session.list_jobs()) == jobs_before + 1
 
@@ -448,7 +448,7 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
     assert {attempt["told"][0] for attempt in attempts} & {"ok", None} == set()
 
     assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
-    assert report_in(tmp_path)["sites_left_out"] == {kit.name: "no answer"}
+    assert report_in(tmp_path)["sites_left_out"] == {kit.name: "no reply"}
     assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
 
 

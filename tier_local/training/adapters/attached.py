@@ -55,7 +55,9 @@ class AttachedAdapter(ABC):
         """Check the tensors against the model itself, because a task's manifest is untrusted."""
         shapes = {name: tuple(parameter.shape) for name, parameter in self.parameters.items()}
         if shapes != {name: tensor.shape for name, tensor in tensors.items()}:
-            raise InvalidInputError("the task's manifest is not that of its adapter on its base model")
+            raise InvalidInputError(
+                "the task's manifest does not match its adapter configuration and base model"
+            )
 
 
 class PeftAdapter(AttachedAdapter):
@@ -89,7 +91,12 @@ class PeftAdapter(AttachedAdapter):
         }
         saved = get_peft_model_state_dict(self.outer)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
-            raise InvalidInputError("the task's modules do not give an adapter that PEFT saves whole")
+            raise InvalidInputError(
+                (
+                    "PEFT cannot save all trainable parameters for the task's target_modules; choose other "
+                    "modules"
+                )
+            )
         self._disabled = ExitStack()
 
     def load(self, tensors: Tensors | None) -> None:

@@ -26,7 +26,7 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
     for module in model.get_decoder().modules():
         if isinstance(module, torch.nn.ModuleList) and len(module) == count:
             return module
-    raise InvalidInputError(f"the blocks of a {model.config.model_type} cannot be found")
+    raise InvalidInputError(f"cannot find the transformer blocks of this {model.config.model_type} model")
 
 
 def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Sequence[int]:
@@ -39,7 +39,9 @@ def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Seq
     if selected == "all":
         return range(count)
     if max(selected) >= count:
-        raise InvalidInputError(f"the task adapts block {max(selected)}, the base model has {count}")
+        raise InvalidInputError(
+            f"the task adapts block {max(selected)}, but the base model has only {count} blocks"
+        )
     return sorted(set(selected))
 
 

@@ -34,7 +34,7 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
     inputs = [name for name in linear if any(matches_module_name(name, end) for end in _FEEDFORWARD_MODULES)]
     if not outputs or not inputs:
         raise InvalidInputError(
-            f"the layers that IA³ needs are not known of a {model.config.model_type}; use LoRA"
+            f"IA³ does not support the layer names of {model.config.model_type} models; use LoRA"
         )
     config = IA3Config(
         task_type=TaskType.CAUSAL_LM, target_modules=outputs + inputs, feedforward_modules=inputs

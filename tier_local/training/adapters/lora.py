@@ -83,7 +83,7 @@ def _select_target_modules(linear: list[str], spec: Lora) -> list[str]:
         if not any(matches_module_name(name, wanted) for name in linear):
             available = sorted({name.rsplit(".", 1)[-1] for name in linear})
             raise InvalidInputError(
-                f"the base model has no linear layer {wanted!r} there; it has {', '.join(available)}"
+                f"the selected blocks have no linear layer {wanted!r}; available: {', '.join(available)}"
             )
     return [
         name for name in linear if any(matches_module_name(name, wanted) for wanted in spec.target_modules)

@@ -111,14 +111,14 @@ def measured(*arguments: object) -> Any:
 def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: Path) -> None:
     files = ("--task", taught.task, "--records", taught.records, "--model-cache", taught.cache)
     report = measured(*files, "--adapter", f"taught={taught.adapter}", "--answers", 2)
-    assert (report["records"], report["written"], report["too_long"]) == (8, 8, 0)
+    assert (report["records"], report["generated"], report["too_long"]) == (8, 8, 0)
     base, better = report["models"]["base"], report["models"]["taught"]
     assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
     assert better["chrf"]["value"] == pytest.approx(100.0)
     difference = better["loss_nats"]["delta_vs_base"]
     assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
     assert difference["value"] < 0 < better["exact_match"]["delta_vs_base"]["low"] < 1
-    assert [shown["written"]["taught"] for shown in report["answers"]] == [SAID, SAID]
+    assert [shown["completions"]["taught"] for shown in report["samples"]] == [SAID, SAID]
     # The same from a table.
     lines = [json.loads(line)["messages"][0]["content"] for line in taught.records.read_text().splitlines()]
     (tmp_path / "test.csv").write_text("\n".join(["Frage;Antwort", *(f"{line};{SAID}" for line in lines)]))
@@ -171,7 +171,7 @@ def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> No
     assert (report["records"], report["majority_baseline"]) == (8, 0.5)
     for name, figures in report["models"].items():
         assert figures.keys() == {"accuracy", "leaderboard_accuracy"}
-        said = [(shown["written"][name], shown["right"]) for shown in report["answers"]]
+        said = [(shown["completions"][name], shown["reference"]) for shown in report["samples"]]
         # The board lets a model say as much as one letter is: here one byte.
         assert all(len(written) <= 1 for written, _ in said)
         right = sum(written.upper() == letter for written, letter in said)

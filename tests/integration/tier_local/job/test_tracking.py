@@ -146,7 +146,7 @@ def test_rounds_are_one_curve_in_tensorboard(tmp_path: Path) -> None:
 
 
 def test_what_one_of_several_hospitals_answered_stays_in_the_house(tmp_path: Path) -> None:
-    alone = {"sites_left_out": {"north-2": "no answer"}}
+    alone = {"sites_left_out": {"north-2": "no reply"}}
     for report in (trained(3.0), EVALUATED):
         tracking.log_round_metrics(
             network(f"tensorboard:{tmp_path}"), SPEC, 1, report.model_copy(update=alone)

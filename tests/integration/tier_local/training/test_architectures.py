@@ -98,7 +98,7 @@ def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
     language_model = LanguageModel(model, adapted.module)
     shared = SharedBlocks(language_model, get_blocks(model), adapted.first_block)
     with torch.inference_mode():
-        below = shared.below(TOKENS_BT)
+        below = shared.forward_lower(TOKENS_BT)
         for seed in (1, 2):
             torch.manual_seed(seed)
             for parameter in adapted.parameters.values():

@@ -19,7 +19,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The example of a trainer of one's own, installed into this folder."""
     folder = tmp_path_factory.mktemp("site-packages")
     options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--target", str(folder)]
-    example = REPOSITORY / "docs" / "examples" / "trl-trainer"
+    example = REPOSITORY / "examples" / "trl-trainer"
     subprocess.run([sys.executable, "-m", "pip", "install", *options, str(example)], check=True)
     return folder
 

@@ -26,7 +26,7 @@ from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record
 from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 
-EXAMPLE = REPOSITORY / "docs" / "examples" / "trl-trainer"
+EXAMPLE = REPOSITORY / "examples" / "trl-trainer"
 
 
 @pytest.fixture(scope="module")

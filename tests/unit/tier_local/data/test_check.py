@@ -84,7 +84,7 @@ def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
     examined = RowFile.detect(file)
     layout = Layout({"messages": ("messages",), "stratum": ("stratum",)})
     if isinstance(data, ChoicesData):
-        layout = Layout({"prompt": ("text",), "answer": ("label",)})
+        layout = Layout({"prompt": ("text",), "completion": ("label",)})
     layouts = {examined: layout}
     checked = DataChecker(data, tokenizer).check(layouts, lambda _: None)
     facts = build_check_report(layouts, data, checked, None)

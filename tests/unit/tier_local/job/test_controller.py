@@ -43,7 +43,7 @@ def make_job(min_sites: int) -> JobFile:
 def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
     usable = _select_replies(make_job(1), {"one": ANSWER, "two": REFUSAL})
     assert usable.answers == {"one": ANSWER}
-    assert usable.left_out == {"two": "failed", "three": "no answer"}
+    assert usable.left_out == {"two": "failed", "three": "no reply"}
 
 
 def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
