@@ -97,25 +97,25 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
     return CertificateAuthority(folder, read_ca_fingerprint(folder))
 
 
-def read_server_address(authority: Path) -> tuple[str, int]:
+def read_server_address(ca_folder: Path) -> tuple[str, int]:
     """Host and port of the server of this authority's network. Raises InvalidInputError where there is none."""
     try:
-        server = json.loads((authority / _PROFILE_FILE).read_bytes())["server"]
+        server = json.loads((ca_folder / _PROFILE_FILE).read_bytes())["server"]
         return server["host"], server["fed_learn_port"]
     except (OSError, ValueError, KeyError) as error:
-        raise _missing_ca_error(authority) from error
+        raise _missing_ca_error(ca_folder) from error
 
 
-def read_ca_fingerprint(authority: Path) -> str:
+def read_ca_fingerprint(ca_folder: Path) -> str:
     """The fingerprint of the authority in this folder.
 
     Raises:
         InvalidInputError: there is none.
     """
     try:
-        return str(json.loads((authority / _CA_FILE).read_bytes())["rootCA_fingerprint"])
+        return str(json.loads((ca_folder / _CA_FILE).read_bytes())["rootCA_fingerprint"])
     except (OSError, ValueError, KeyError) as error:
-        raise _missing_ca_error(authority) from error
+        raise _missing_ca_error(ca_folder) from error
 
 
 def create_request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
@@ -167,7 +167,7 @@ def read_request(request_file: Path) -> SigningRequest:
 
 
 def sign_request(
-    authority: Path,
+    ca_folder: Path,
     request_file: Path,
     name: str,
     key_fingerprint: str,
@@ -185,7 +185,7 @@ def sign_request(
     if not signed_file.name.endswith(SIGNED_SUFFIX):
         raise InvalidInputError(f"{signed_file}: NVFlare wants the answer's name to end with {SIGNED_SUFFIX}")
     signing_request = read_request(request_file)
-    if signing_request.name != name or signing_request.role is not _role_for_name(name, authority):
+    if signing_request.name != name or signing_request.role is not _role_for_name(name, ca_folder):
         raise InvalidInputError(
             f"{request_file} asks to be the {signing_request.role} {signing_request.name}, not {name}"
         )
@@ -195,20 +195,20 @@ def sign_request(
             f"not {key_fingerprint}; ask the requester again"
         )
     _run_nvflare(
-        authority,
-        *("cert", "approve", str(request_file), "--ca-dir", str(authority), "--out", str(signed_file)),
-        *("--profile", str(authority / _PROFILE_FILE), "--valid-days", str(days), "--force"),
+        ca_folder,
+        *("cert", "approve", str(request_file), "--ca-dir", str(ca_folder), "--out", str(signed_file)),
+        *("--profile", str(ca_folder / _PROFILE_FILE), "--valid-days", str(days), "--force"),
     )
     return signed_file
 
 
-def _role_for_name(name: str, authority: Path) -> Role:
+def _role_for_name(name: str, ca_folder: Path) -> Role:
     """What a participant with this name is: the server is called like its host, a node like an address.
 
     Raises:
         InvalidInputError: nobody may have this name, or there is no authority in the folder.
     """
-    if name == read_server_address(authority)[0]:
+    if name == read_server_address(ca_folder)[0]:
         return Role.SERVER
     if NODE_NAME_MARKER in name:
         return Role.ADMIN
@@ -251,27 +251,27 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
     return kit
 
 
-def issue_kit(authority: Path, network: str, name: str, kit_folder: Path) -> Kit:
+def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit:
     """Make or renew the kit of a participant on the authority's own machine. Raises InvalidInputError."""
     requested = kit_folder / REQUEST_FOLDER
     signing_request = create_request(
-        requested, network, name, _role_for_name(name, authority), read_server_address(authority)[1]
+        requested, network, name, _role_for_name(name, ca_folder), read_server_address(ca_folder)[1]
     )
     signed = sign_request(
-        authority,
+        ca_folder,
         signing_request,
         name,
         read_request(signing_request).public_key_sha256,
         requested / SIGNED_FILE,
     )
-    return install_kit(requested, signed, read_ca_fingerprint(authority), kit_folder)
+    return install_kit(requested, signed, read_ca_fingerprint(ca_folder), kit_folder)
 
 
 @dataclass(frozen=True)
 class LocalFederation:
     """All of a federation on one machine: its authority, and the kits by their holders' names."""
 
-    authority: CertificateAuthority
+    ca_folder: CertificateAuthority
     kits: dict[str, Kit]
 
 
@@ -283,13 +283,13 @@ def provision_locally(
     Raises:
         InvalidInputError: there is an authority already, or NVFlare does not take a name or the address.
     """
-    authority = create_ca(folder / "authority", network, host, port)
+    ca_folder = create_ca(folder / "authority", network, host, port)
     folder_names = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
     kits = {
-        name: issue_kit(authority.folder, network, name, folder / folder_name)
+        name: issue_kit(ca_folder.folder, network, name, folder / folder_name)
         for name, folder_name in folder_names.items()
     }
-    return LocalFederation(authority, kits)
+    return LocalFederation(ca_folder, kits)
 
 
 def admin_name(network: str) -> str:
