@@ -1,8 +1,8 @@
-"""Adapters between a network's server and its sites: files that one offers and the other fetches.
+"""Transfer of adapters between a network's server and its sites, as files.
 
-NVFlare would carry an adapter in the message itself, and hold it in memory where many meet: at the server. So
-messages only say where a file can be fetched (``FileReference``), and the file goes in pieces, by NVFlare's
-download service: from disk to disk. Nobody holds more than a few pieces for each fetch.
+NVFlare would put an adapter in the message itself, so the server would hold every site's adapter in memory.
+Instead a message carries only a `FileReference`, and the receiver downloads the file in chunks, from disk to
+disk. `tier_local.nvflare_patches.file_transfer` implements the transport.
 """
 
 import mmap
@@ -21,39 +21,50 @@ from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
 
 CHUNK_BYTES = 512 << 10
-"""On its way a piece lies in the server's memory several times, for each site that fetches."""
+"""Kept small, because the server holds several copies of a chunk for each downloading site."""
 
 _IDLE_SECONDS = 7 * 24 * 3600.0
-"""A file is offered until ``close``; NVFlare wants a time after which nobody came for it."""
+"""NVFlare requires an idle timeout. In practice a file stays published until `close`."""
 
 _START = "start"
 
 
 class FileTransport(Protocol):
-    """Files to and from the other processes of a job."""
+    """Transport of files between the processes of a job."""
 
     def publish(self, file: BinaryIO) -> FileReference:
-        """Let others fetch the file, which is this object's from now on, and does not change any more."""
+        """Make a file available for download. Takes ownership of it; it must not change afterwards."""
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        """Write the file that another process offers.
+        """Download a file that another process has published.
+
+        Args:
+            reference: The file's address.
+            into: The file to write to.
+            size_bytes: The exact size that it must have.
 
         Raises:
-            JobFailedError: it is of another size, it is not offered, or the other stopped sending.
+            JobFailedError: The size differs, the file is not published, or the sender stopped.
         """
 
 
 def publish_adapter(
     transport: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path
 ) -> FileReference:
-    """Let others fetch the adapter; its canonical file lies in the folder.
+    """Write an adapter's canonical file and make it available for download.
+
+    Args:
+        transport: Serves the file.
+        manifest: The expected tensor names, shapes and dtypes.
+        adapter: The tensors.
+        folder: Where to create the temporary file.
 
     Raises:
-        InvalidAdapterError: as ``Manifest.check``.
-        OSError: there is no room for it.
+        InvalidAdapterError: The adapter does not match the manifest.
+        OSError: The disk is full.
     """
-    # Without a name: of a process that is killed nothing stays.
-    file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
+    # An unnamed file leaves nothing behind if the process is killed.
+    file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # owned by the transport
     file.writelines(manifest.iter_chunks(adapter))
     return transport.publish(file)
 
@@ -65,40 +76,52 @@ def fetch_adapter(
     folder: Path,
     digest: str | None = None,
 ) -> dict[str, FloatArray]:
-    """The adapter that another process offers: views of a file in the folder, which takes no memory.
+    """Download and validate an adapter, and return its tensors as memory-mapped views.
+
+    Args:
+        transport: Downloads the file.
+        manifest: The expected tensor names, shapes and dtypes.
+        reference: The file's address.
+        folder: Where to create the temporary file.
+        digest: The digest that the file must have, or None to accept any.
 
     Raises:
-        JobFailedError: as ``FileTransport.fetch``.
-        AdapterDigestMismatchError, InvalidAdapterError, NotSafetensorsError, NonCanonicalFileError: as ``Manifest.decode``.
-        OSError: there is no room for it.
+        JobFailedError: The download fails.
+        ProtocolError: The file does not match the manifest or digest; see `Manifest.decode`.
+        OSError: The disk is full.
     """
     with tempfile.TemporaryFile(dir=folder) as file:
         transport.fetch(reference, file, manifest.file_bytes)
         file.flush()
-        # The map stays when the file, which has no name, is closed.
+        # The mapping stays valid after the unnamed file is closed.
         data = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
         return manifest.decode(data, digest=digest)
 
 
 class CellTransport:
-    """A ``FileTransport`` over NVFlare's connections."""
+    """`FileTransport` over NVFlare's download service.
+
+    Args:
+        cell: This process's NVFlare cell.
+        stop: Cancels downloads when triggered.
+        chunk_timeout_seconds: Timeout of one chunk request. NVFlare makes four attempts.
+    """
 
     def __init__(self, cell: Cell, stop: Signal, chunk_timeout_seconds: float) -> None:
-        """``chunk_timeout_seconds``: how long the other may take for one piece; NVFlare asks four times."""
         self._cell, self._stop, self._chunk_timeout_seconds = cell, stop, chunk_timeout_seconds
         self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
 
     def publish(self, file: BinaryIO) -> FileReference:
-        """As in ``FileTransport``."""
+        """Make a file available for download; see `FileTransport.publish`."""
         file.flush()
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
         self._published.append((downloads, file))
         return FileReference(
-            holder=self._cell.get_fqcn(), reference=downloads.add_object(_ChunkProducer(file))
+            owner_cell=self._cell.get_fqcn(), reference=downloads.add_object(_ChunkProducer(file))
         )
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        """As in ``FileTransport``."""
+        """Download a published file; see `FileTransport.fetch`."""
         consumer = _ChunkConsumer(into, size_bytes)
         try:
             download_object(
@@ -110,15 +133,15 @@ class CellTransport:
                 abort_signal=self._stop,
             )
         except (TypeError, ValueError, AssertionError) as error:
-            raise JobFailedError("a file did not come: its holder's answer makes no sense") from error
+            raise JobFailedError("file download failed: the sender's reply is malformed") from error
         if consumer.error is None and consumer.remaining_bytes:
             consumer.error = f"{consumer.remaining_bytes} bytes are missing"
         if consumer.error is not None:
-            raise JobFailedError(f"a file did not come: {consumer.error}")
+            raise JobFailedError(f"file download failed: {consumer.error}")
         into.flush()
 
     def close(self) -> None:
-        """Offer nothing any more."""
+        """Unpublish and close all files."""
         for downloads, file in self._published:
             downloads.delete_transaction()
             file.close()
@@ -126,14 +149,14 @@ class CellTransport:
 
 
 class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
-    """A file as its holder gives it, piece by piece, to any number of others at the same time."""
+    """Serves a file in chunks to any number of concurrent downloaders."""
 
     def __init__(self, file: BinaryIO) -> None:
         super().__init__(file)
         self._file = file
 
     def produce(self, state: dict[str, Any], requester: str) -> tuple[str, bytes | None, dict[str, int]]:
-        """The piece that begins where the last one ended."""
+        """Return the chunk at the offset in `state`, and the state for the next request."""
         start = state.get(_START, 0) if state else 0
         if type(start) is not int or start < 0:
             return ProduceRC.ERROR, None, {}
@@ -144,9 +167,9 @@ class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no typ
 
 
 class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
-    """A file as it comes."""
+    """Writes downloaded chunks to a file, enforcing the expected size."""
 
-    # The next piece is asked for while this one is written: what is asked does not depend on it.
+    # The next request does not depend on this chunk, so it can be sent while this one is written.
     supports_pipelining = True
 
     def __init__(self, into: BinaryIO, size_bytes: int) -> None:
@@ -155,17 +178,17 @@ class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
         self.error: str | None = None
 
     def consume(self, ref_id: str, state: dict[str, Any], data: Any) -> dict[str, Any]:
-        """Write one piece."""
-        # Whole pieces but for the last: else a holder could send for ever, in pieces of nothing.
+        """Write one chunk."""
+        # Require full chunks except for the last, or a sender could trickle data forever.
         if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.remaining_bytes):
-            raise ValueError("it is not of the size, or not in the pieces, that it should be")
+            raise ValueError("the chunk has an unexpected type or size")
         self._into.write(data)
         self.remaining_bytes -= len(data)
         return state
 
     def download_completed(self, ref_id: str) -> None:
-        """All of it is here."""
+        """Do nothing; `CellTransport.fetch` checks the size."""
 
     def download_failed(self, ref_id: str, reason: str) -> None:
-        """It will not come."""
+        """Store the reason for the failure."""
         self.error = reason

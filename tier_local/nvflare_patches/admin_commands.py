@@ -1,9 +1,13 @@
-"""What a site takes of a job that its server brings: a number, and the one configuration that it knows.
+"""Validation of the admin commands with which a server deploys and starts jobs at a site.
 
-NVFlare unpacks a job before it looks at it, and into a folder that is named as the server likes. While the
-job lies there, Python looks for modules in it. Its configuration may name files and addresses, which the site
-then reads, and whose words its answer brings. So what comes is held against what this package writes
-(``job_folder``) before NVFlare has it.
+Wraps: the site's callback for NVFlare's admin channel (installed by `filtered_cell`).
+
+Why: NVFlare unpacks a job before validating it, into a folder whose name the server chooses, and adds that
+folder to Python's import path. A job's configuration can also name files and URLs, which the site would read
+and could leak in its reply. So the job id must be a UUID, and the archive may hold only the configuration
+that `tier_local.job.job_folder` writes.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_admin_commands.py`.
 """
 
 import io
@@ -28,21 +32,21 @@ _MAX_SIGNATURE_BYTES = 64 << 10
 
 
 def check_admin_command(command: Any) -> None:
-    """Let an order to this site pass, an admin message of NVFlare's.
+    """Validate an NVFlare admin message that was sent to this site.
 
     Raises:
-        Refused: it names a job as none is named here, or brings something else than a job of this package.
+        MessageRefusedError: The job id is not a UUID or is inconsistent, or the job has unexpected files.
     """
     job = command.get_header(RequestHeader.JOB_ID)
     if job is not None and not _is_uuid(job):
-        raise MessageRefusedError("a job has another name than a number of its own")
+        raise MessageRefusedError("the job id is not a UUID")
     if command.topic in (TrainingTopic.DEPLOY, TrainingTopic.START_JOB):
         job_meta = command.get_header(RequestHeader.JOB_META)
-        # In the one folder NVFlare puts the job, in the other it has Python look for modules.
+        # NVFlare unpacks under one of these ids and imports modules from the other.
         if job is None or not isinstance(job_meta, dict) or job_meta.get(JobMetaKey.JOB_ID.value) != job:
-            raise MessageRefusedError("a job goes by two names")
+            raise MessageRefusedError("the job id in the header differs from the one in the job's metadata")
     if command.topic == TrainingTopic.DEPLOY and not _is_expected_job(command.body):
-        raise MessageRefusedError("a job brings something else than this version's configuration")
+        raise MessageRefusedError("the job contains something other than this version's site configuration")
 
 
 def _is_uuid(job: object) -> bool:
@@ -64,7 +68,7 @@ def _is_expected_entry(job: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bool:
     path = PurePosixPath(entry.filename)
     if entry.is_dir():
         return path in _FOLDERS
-    # As NVFlare packs it; what is packed tighter could become as large as a disk.
+    # NVFlare does not compress jobs, so a compressed entry could only be a zip bomb.
     if entry.compress_type != zipfile.ZIP_STORED:
         return False
     if path in _SIGNATURES:

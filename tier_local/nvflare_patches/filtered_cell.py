@@ -1,4 +1,17 @@
-"""NVFlare's ends of connections, its cells, behind the gate (``gate``) in every process of a federation."""
+"""Installation of all patches in a server, site or job process, and the filtering cell.
+
+A cell is NVFlare's messaging endpoint. `apply_patches` installs the patches of the other modules, and these:
+
+* `CoreCell` becomes a subclass that checks each incoming message (`message_filter`, `inbound_limiter`),
+  because NVFlare trusts every member of a federation.
+* `Cell._register_request_cb` wraps the server's job callbacks with `job_requests`.
+* `Auditor.add_event` and `add_job_event` shorten and escape their fields, which peers can choose.
+* `ClientManager._set_client_props` ignores a site's claimed position in the site hierarchy, which could crash
+  every job.
+* `cell._is_server_job_cell` returns False, so that one malformed reply does not end the server's job process.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_message_filter.py` and `test_payload_checks.py`.
+"""
 
 import contextlib
 import functools
@@ -24,7 +37,7 @@ from nvflare.fuel.sec.audit import Auditor
 from nvflare.fuel.utils.fobs import FOBSContextKey
 from nvflare.private.admin_defs import Message as AdminMessage
 from nvflare.private.admin_defs import MsgHeader, error_reply
-from nvflare.private.admin_defs import ReturnCode as OrderReturnCode
+from nvflare.private.admin_defs import ReturnCode as AdminReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
 from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
@@ -64,15 +77,15 @@ from tier_local.provisioning.kit import Kit, Role
 
 _MAX_KINDS_LOGGED = 1000
 _MAX_REASON_CHARACTERS = 1000
-"""Why a site does not do what it is ordered."""
+"""Maximum length of a site's reason for failing an admin command."""
 _UNTRUSTED_PARTIES = {Role.SERVER: (Party.SITE, Party.SITE_JOB), Role.SITE: (Party.SERVER, Party.SERVER_JOB)}
-"""Whose messages a process does not trust to end."""
+"""By the role of this process, the senders to which inbound limits apply."""
 
 _log = logging.getLogger(__name__)
 
 
 def apply_patches(kit: Kit) -> None:
-    """Judge from now on all that comes to the cells of this process, which works for the kit's holder."""
+    """Patch NVFlare in this process for the holder of `kit`. Call once, before any cell is created."""
     names = FederationNames(own=kit.name, server=kit.server_name)
     inbound, pending = (
         InboundLimiter(_UNTRUSTED_PARTIES[kit.role]),
@@ -80,12 +93,12 @@ def apply_patches(kit: Kit) -> None:
     )
 
     class FilteredCell(CoreCell):  # type: ignore[misc] # NVFlare ships no types
-        """NVFlare's cell behind the gate."""
+        """`CoreCell` that checks each incoming message before NVFlare processes it."""
 
         def __init__(self, *args: Any, **kwargs: Any) -> None:
             super().__init__(*args, **kwargs)
             self.failed_site_cells: set[str] = set()
-            """Cells of sites that said that they cannot take a job or start it."""
+            """The cells of sites that reported that they cannot deploy or start a job."""
             self.add_incoming_reply_filter(ADMIN_CHANNEL, "*", self.sanitize_admin_reply)
 
         def process_message(self, endpoint: Any, connection: Any, app_id: int, message: Message) -> None:
@@ -99,7 +112,7 @@ def apply_patches(kit: Kit) -> None:
                 if message.get_header(MessageHeaderKey.DESTINATION) == self.get_fqcn():
                     pending.admit(message)
                 inbound.admit(message)
-            # The others: what a header holds is of no type that it should be.
+            # The built-in errors mean that a header has the wrong type.
             except (MessageRefusedError, AttributeError, TypeError, ValueError) as refusal:
                 _log_once(peer_name, message, refusal)
                 with contextlib.suppress(CommError):
@@ -109,10 +122,10 @@ def apply_patches(kit: Kit) -> None:
             inbound.settle(message)
 
         def _try_find_ep(self, target: str, message: Message) -> Any:
-            """NVFlare's next cell on the way, but none between a job and its own site.
+            """Find the next hop, but never route between a job and its own site indirectly.
 
-            A job that starts may reach the server first. What it says to its site would go round by there,
-            to be read on the way, and refused at its end.
+            A starting job may connect to the server first. Its messages to its site would then pass through
+            the server, which could read them, and be refused on arrival.
             """
             next_hop = super()._try_find_ep(target, message)
             is_to_parent = target == self.get_fqcn().rpartition(".")[0]
@@ -122,24 +135,24 @@ def apply_patches(kit: Kit) -> None:
             self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
         ) -> None:
             if not is_listed(channel, topic):
-                _log.warning("not judged: NVFlare answers %s:%s, which will be refused", channel, topic)
-            reply = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
-            super().register_request_cb(channel, topic, reply, *args, **kwargs)
+                _log.warning("unlisted message: NVFlare handles %s:%s, which will be refused", channel, topic)
+            callback = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
+            super().register_request_cb(channel, topic, callback, *args, **kwargs)
 
         def sanitize_admin_reply(self, reply: Message) -> None:
-            """Make nonsense silence, and remember who cannot: NVFlare would give up the job for all."""
+            """Drop a malformed admin reply and note failed sites; NVFlare would abort the whole job."""
             admin_reply, reply.payload = reply.payload, None
-            # Whoever writes a message can leave out what all have.
+            # A crafted message can lack attributes that every real one has.
             if not isinstance(admin_reply, AdminMessage) or not isinstance(
                 vars(admin_reply).get("headers"), dict
             ):
                 return
             body = vars(admin_reply).get("body")
             if str(body).startswith(ERROR_MSG_PREFIX):
-                # The mark of a job that cannot start; the scheduler looks at it in NVFlare's stead.
+                # The site cannot start the job. Our scheduler decides whether the job can go on.
                 self.failed_site_cells.add(reply.get_header(MessageHeaderKey.ORIGIN))
-            if admin_reply.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
-                # It is kept with the job, which NVFlare reads each second.
+            if admin_reply.get_header(MsgHeader.RETURN_CODE, AdminReturnCode.OK) != AdminReturnCode.OK:
+                # The reason is stored with the job, which NVFlare re-reads every second.
                 body = str(body)[:_MAX_REASON_CHARACTERS]
             admin_reply.body, reply.payload = body, admin_reply
 
@@ -158,7 +171,7 @@ def apply_patches(kit: Kit) -> None:
     socket_conn.MAX_FRAME_SIZE = MAX_FRAME_BYTES
     ConnManager.process_frame = process_frame_with_limit
     TxTask.remove_task = lambda sent: pending.forget_stream(sent)
-    cell_module.Adapter.call = lambda adapter, *coming, **more: pending.read(adapter, *coming, **more)
+    cell_module.Adapter.call = lambda adapter, *args, **kwargs: pending.read(adapter, *args, **kwargs)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.server.client_manager import ClientManager
 
@@ -166,48 +179,48 @@ def apply_patches(kit: Kit) -> None:
         Cell._register_request_cb = _register_filtered_callback
         QueuedConnection.server = names.server
         socket_conn.SocketConnection = QueuedConnection
-    # Only the network's own authority vouches for anybody, not all those that the machine trusts.
+    # Trust only the network's own CA, not the system's CA bundle.
     os.environ["SSL_CERT_FILE"] = str(kit.root_certificate_file)
     os.environ["SSL_CERT_DIR"] = str(kit.root_certificate_file.parent)
-    # NVFlare ends the server's process of a job, and so the job, when one site's answer makes no sense.
+    # Otherwise one malformed reply from a site would end the server's job process.
     cell_module._is_server_job_cell = lambda _info: False
 
 
 def _set_minimal_client_props(client: Any, fqcn: str, _context: Any) -> None:
-    """Note nothing of a site but who it is.
+    """Store only a site's identity and connection time.
 
-    NVFlare would take from it a place among the sites, and tell that to all processes of each job. They end
-    when it is another site's place, or makes no sense.
+    NVFlare would also accept the site's claimed position in the site hierarchy and pass it to every job
+    process. These exit if the position is malformed or belongs to another site.
     """
     client.set_fqcn(fqcn)
     client.last_connect_time = time.time()
 
 
 def _check_reply_sender(cell: Any, message: Message) -> None:
-    """An answer in pieces is for whoever knows the question's number; it must be from who was asked, too."""
+    """Require that a streamed reply comes from the request's target; NVFlare only matches its id."""
     header = message.get_header
     requests = cell.fobs_ctx[FOBSContextKey.CELL].requests_dict
     request = requests.get(header(StreamHeaderKey.STREAM_REQ_ID))
     replier = header(MessageHeaderKey.ORIGIN)
     if header(MessageHeaderKey.TOPIC) == STREAM_ERROR:
-        # Whoever is on the way says that the question did not arrive; the gate has judged that.
+        # A cell on the route reports a failed delivery. `check_message` has verified that it is on the route.
         replier = header(StreamHeaderKey.FAILED_DESTINATION, replier)
     if request is not None and request.target != replier:
-        raise MessageRefusedError(f"{request.target} was asked")
+        raise MessageRefusedError(f"the request was sent to {request.target}, not to this sender")
     is_reply = (header(MessageHeaderKey.TOPIC), header(StreamHeaderKey.CHANNEL)) == (
         STREAM_DATA,
         REPLY_CHANNEL,
     )
     if not is_reply or header(MessageHeaderKey.DESTINATION) != cell.get_fqcn():
         return
-    # Of each answer NVFlare keeps a thread for an hour, if its sender says so.
+    # Accept one reply stream per request: a sender can make each hold a thread for an hour.
     stream = header(StreamHeaderKey.STREAM_ID)
     if request is None or vars(request).setdefault("stream", stream) != stream:
-        raise MessageRefusedError("nobody waits for this answer")
+        raise MessageRefusedError("no request is waiting for this reply")
 
 
 def _sanitize_audit_fields(add_event: Callable[..., str]) -> Callable[..., str]:
-    """NVFlare's entry in its audit log: one line, whatever the words that others chose."""
+    """Wrap an `Auditor` method so that each field is short and cannot break the line."""
 
     @functools.wraps(add_event)
     def wrapper(auditor: Any, *args: Any, **kwargs: Any) -> str:
@@ -218,18 +231,18 @@ def _sanitize_audit_fields(add_event: Callable[..., str]) -> Callable[..., str]:
 
 
 def _filter_admin_commands(callback: Callable[..., Any]) -> Callable[..., Any]:
-    """The site's answer to orders, if the table has them."""
+    """Wrap a site's admin callback so that it only receives permitted, valid commands."""
 
     @functools.wraps(callback)
     def filtered(request: Message, *args: Any, **kwargs: Any) -> Any:
         command = getattr(request.payload, "topic", None)
         if not is_admin_command_allowed(request.get_header(MessageHeaderKey.ORIGIN), str(command)):
-            _log.warning("refused: the order %.80r", command)
-            return make_reply(ReturnCode.UNAUTHENTICATED, error="this order is not taken here")
+            _log.warning("refused: the admin command %.80r", command)
+            return make_reply(ReturnCode.UNAUTHENTICATED, error="this admin command is not permitted")
         try:
             check_admin_command(request.payload)
         except MessageRefusedError as refusal:
-            _log.warning("refused: %s of %.80r", refusal, command)
+            _log.warning("refused: %s (admin command %.80r)", refusal, command)
             return new_cell_message({}, error_reply(str(refusal)))
         return _redact_admin_error(callback(request, *args, **kwargs))
 
@@ -237,13 +250,13 @@ def _filter_admin_commands(callback: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _redact_admin_error(reply: Any) -> Any:
-    """NVFlare's answer to an order, without what it says of an error: that names the hospital's folders."""
+    """Replace the error text of an admin reply, which may contain the hospital's paths."""
     admin_reply = getattr(reply, "payload", None)
     if isinstance(admin_reply, AdminMessage):
         mark = f"{ERROR_MSG_PREFIX}: " if str(admin_reply.body).startswith(ERROR_MSG_PREFIX) else ""
-        if mark or admin_reply.get_header(MsgHeader.RETURN_CODE, OrderReturnCode.OK) != OrderReturnCode.OK:
-            _log.warning("an order failed: %s", truncate_middle(sanitize_line(str(admin_reply.body))))
-            admin_reply.body = f"{mark}the site's own log says why"
+        if mark or admin_reply.get_header(MsgHeader.RETURN_CODE, AdminReturnCode.OK) != AdminReturnCode.OK:
+            _log.warning("an admin command failed: %s", truncate_middle(sanitize_line(str(admin_reply.body))))
+            admin_reply.body = f"{mark}see the site's local log for the cause"
     return reply
 
 
@@ -253,7 +266,7 @@ _original_register_request_cb = Cell._register_request_cb
 def _register_filtered_callback(
     cell: Any, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
 ) -> None:
-    """NVFlare's own, for the server: what it answers sites' processes of jobs is judged first."""
+    """Register a callback on the server, filtering it if sites' job processes can call it."""
     is_for_jobs = channel in (CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION)
     _original_register_request_cb(
         cell, channel, topic, _filter_job_requests(cb) if is_for_jobs else cb, *args, **kwargs
@@ -261,7 +274,7 @@ def _register_filtered_callback(
 
 
 def _filter_job_requests(callback: Callable[..., Any]) -> Callable[..., Any]:
-    """The server's answer to a site's process of a job, if it speaks for itself and makes sense."""
+    """Wrap a server callback so that requests from sites' job processes are validated first."""
     from tier_local.nvflare_patches.job_requests import check_job_request
 
     @functools.wraps(callback)
@@ -279,7 +292,7 @@ def _filter_job_requests(callback: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
-    """Tell who waits for an answer that there will be none, as NVFlare tells of what it cannot deliver."""
+    """Return a refused request to a sender that is waiting, in NVFlare's form for undeliverable ones."""
     header = message.get_header
     if header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ or not header(MessageHeaderKey.REPLY_EXPECTED):
         return
@@ -290,7 +303,7 @@ def _send_refusal(cell: Any, endpoint: Any, message: Message) -> None:
             MessageHeaderKey.FROM_CELL: cell.get_fqcn(),
             MessageHeaderKey.TO_CELL: endpoint.name,
             MessageHeaderKey.ORIGIN: cell.get_fqcn(),
-            # Whoever it says to be, the answer goes to whom the connection belongs.
+            # Reply to the connection's owner, whatever origin the message claims.
             MessageHeaderKey.DESTINATION: endpoint.name,
             MessageHeaderKey.REQ_ID: [header(MessageHeaderKey.REQ_ID, "")],
             MessageHeaderKey.MSG_TYPE: MessageType.RETURN,
@@ -305,7 +318,7 @@ _logged: set[tuple[str, ...]] = set()
 
 
 def _log_once(peer_name: str | None, message: Message, refusal: Exception) -> None:
-    """Say it the first time; whoever is refused could fill the disk otherwise."""
+    """Log each kind of refusal once per peer, so that a peer cannot fill the disk."""
     header = message.get_header
     kind = tuple(
         str(value)[:80]

@@ -1,6 +1,10 @@
-"""A server or a site of a federation, as NVFlare runs it, behind the gate (``gate``).
+"""Entry point of a server's or site's main process.
 
-``python -m tier_local.nvflare_patches.filtered_process`` takes the arguments of NVFlare's own modules.
+Replaces: running NVFlare's `server_train` or `client_train` module directly. It takes the same arguments.
+
+Why: the patches must be applied before NVFlare creates its first cell.
+
+Tests: `tests/integration/tier_local/test_federation.py`.
 """
 
 import argparse
@@ -14,7 +18,7 @@ from tier_local.provisioning.kit import Kit, Role
 
 
 def load_kit_from_arguments() -> Kit:
-    """The kit whose folder NVFlare's arguments name."""
+    """Load the kit from the workspace folder given on NVFlare's command line (`-m`)."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("-m", required=True, type=Path)
     folder: Path = parser.parse_known_args()[0].m
@@ -22,7 +26,7 @@ def load_kit_from_arguments() -> Kit:
 
 
 def main() -> int:
-    """Run the process to its end; NVFlare's exit code."""
+    """Apply the patches, run NVFlare's server or site, and return its exit code."""
     kit = load_kit_from_arguments()
     apply_patches(kit)
     if kit.role is Role.SERVER:

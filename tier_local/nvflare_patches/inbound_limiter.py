@@ -1,8 +1,15 @@
-"""How much a site may have on its way to the server at a time, and the server on its way to a site.
+"""Per-peer limits on incoming messages, frames and handshakes.
 
-NVFlare keeps the pieces of a message until the last one is there, some of them for ever, and gives it one of
-its threads meanwhile. Who begins messages and ends none would have the other's memory and all its threads.
-Here it has a few messages, of a bounded size, and what is beyond is refused.
+Replaces: `ConnManager.process_frame`, `get_dict_payload`, `update_endpoint` and `close_connection`;
+`Adapter.call`; `TxTask.remove_task`; `HistPool.record_value`; `CounterPool.increment`;
+`socket_conn.MAX_FRAME_SIZE`.
+
+Why: NVFlare buffers a streamed message's chunks until the last one arrives, sometimes forever, and gives the
+message a thread meanwhile. A peer that starts messages and never finishes them could take all memory and
+threads. Here each peer may have a few messages of limited size in flight, and the rest are refused. The
+limits protect the server from sites and sites from the server.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_inbound_limiter.py` and `test_payload_checks.py`.
 """
 
 import contextlib
@@ -28,31 +35,36 @@ from tier_local.nvflare_patches.message_filter import MessageRefusedError, get_c
 from tier_local.nvflare_patches.message_rules import REPLY_CHANNEL, Party
 
 MAX_MESSAGES = 16
-"""Of a site, or of the server at one; NVFlare has 128 threads for all. Honest ones have two or three."""
+"""Incomplete messages per peer. NVFlare has 128 threads in total; honest peers need two or three."""
 MAX_MESSAGE_BYTES = 2 << 20
-"""A task's spec has half of it; adapters come in pieces that are messages of their own. What is read of a
-message can take seventy times as much."""
+"""Twice the largest task spec; each adapter chunk is a separate message. Decoding a message can take 70 times
+its size.
+"""
 MAX_UNCHUNKED_BYTES = 256 << 10
-"""Of a message that does not come in pieces: a few words, or a site's part of a job."""
+"""Size limit of a message that is not streamed: a short command, or a site's part of a job."""
 MAX_FRAME_BYTES = 4 << 20
-"""What may come at once on a connection; it is in memory before anybody can judge it."""
+"""Size limit of one frame, which is read into memory before it can be checked."""
 MAX_FRAMES = 32
-"""Of a site, that wait for one of NVFlare's 100 threads or have one."""
+"""Frames per site that are queued for, or running on, NVFlare's 100 frame threads."""
 FRAME_SLOT_TIMEOUT_SECONDS = 5.0
 MAX_PENDING_REQUESTS = 16
-"""Messages of one process that are not read, or whose answers it does not have; honest ones have a few."""
+"""Requests per sending process that are unread or whose reply is unacknowledged."""
 PENDING_REQUEST_SECONDS = 90.0
-"""After which a message counts no more that got no answer; NVFlare gives up an answer after 65 seconds."""
+"""After this time a request no longer counts as pending. NVFlare abandons a reply after 65 s."""
 MAX_HANDSHAKE_BYTES = 4 << 10
-"""With which a connection says its name, before anybody judges what it says."""
+"""Size limit of the handshake in which a connection names its cell, which precedes all filtering."""
 MAX_NAME_CHARACTERS = 200
-"""Of a cell; an honest one has a site's name and a job's number."""
+"""Maximum length of a cell name; a real one is a site name plus a job id."""
 
 _Key = tuple[str, object]
 
 
 class InboundLimiter:
-    """The messages of others that have not come whole to this process."""
+    """Limit on the number and size of each peer's incomplete streamed messages. Thread-safe.
+
+    Args:
+        untrusted: The kinds of sender to which the limits apply.
+    """
 
     def __init__(self, untrusted: Collection[Party]) -> None:
         self._untrusted = untrusted
@@ -60,22 +72,22 @@ class InboundLimiter:
         self._sizes_bytes: defaultdict[str, dict[_Key, int]] = defaultdict(dict)
 
     def admit(self, chunk: Message) -> None:
-        """Look at a piece of a message before NVFlare keeps it.
+        """Check a message or chunk against the limits, before NVFlare buffers it.
 
         Raises:
-            Refused: it is of too large a message, or of one too many.
+            MessageRefusedError: The message is too large, or its sender has too many in flight.
         """
         site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
             if len(chunk.payload or b"") > MAX_UNCHUNKED_BYTES and is_from(chunk, self._untrusted):
-                raise MessageRefusedError("it is too large to come at once")
+                raise MessageRefusedError("the message is too large to be sent without streaming")
             return
         channel = chunk.get_header(StreamHeaderKey.CHANNEL)
         if channel != REPLY_CHANNEL and (
-            # NVFlare would say of each that nobody listens, or keep a thread for its sender's second tries.
+            # NVFlare would log an error for each, or hold a thread for the sender's retries.
             channel in CHANNELS_TO_EXCLUDE or chunk.get_header(StreamHeaderKey.RELIABLE)
         ):
-            raise MessageRefusedError(f"{channel} does not come in such pieces")
+            raise MessageRefusedError(f"{channel} does not accept this kind of stream")
         key = _stream_key(chunk)
         with self._lock:
             sizes_bytes = self._sizes_bytes[site]
@@ -83,15 +95,15 @@ class InboundLimiter:
                 for known in [known for known in sizes_bytes if not _is_in_flight(known)]:
                     del sizes_bytes[known]
                 if len(sizes_bytes) >= MAX_MESSAGES:
-                    raise MessageRefusedError(f"{site} has begun {MAX_MESSAGES} messages and ended none")
+                    raise MessageRefusedError(f"{site} already has {MAX_MESSAGES} incomplete messages")
             size_bytes = sizes_bytes.get(key, 0) + len(chunk.payload or b"")
-            # NVFlare takes as much memory as the first piece says that the message will have.
+            # NVFlare allocates the size that the first chunk announces.
             if max(size_bytes, chunk.get_header(StreamHeaderKey.SIZE) or 0) > MAX_MESSAGE_BYTES:
                 raise MessageRefusedError(f"a message of {site} has more than {MAX_MESSAGE_BYTES} bytes")
             sizes_bytes[key] = size_bytes
 
     def settle(self, chunk: Message) -> None:
-        """Note what NVFlare made of a piece that was admitted."""
+        """Update the accounting after NVFlare has processed an admitted chunk."""
         site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
             return
@@ -104,28 +116,31 @@ class InboundLimiter:
 
 
 class PendingRequestLimiter:
-    """What others have sent this process, until it is read, and they say that they have the answer.
+    """Limit on each peer's requests that are unread or whose reply is unacknowledged. Thread-safe.
 
-    NVFlare reads 64 messages at a time, has the rest wait, and keeps each answer for a minute, in case that
-    it has to be sent again. Who sends on, or asks for pieces of an adapter and never says that one came,
-    would have all of that in this process's memory.
+    NVFlare reads 64 messages at a time, queues the rest, and keeps each reply for a minute in case it must be
+    resent. A peer that floods requests, or requests adapter chunks without acknowledging them, could
+    otherwise fill this process's memory.
+
+    Args:
+        untrusted: The kinds of sender to which the limit applies.
     """
 
     def __init__(self, untrusted: Collection[Party]) -> None:
         self._untrusted = untrusted
         self._lock = threading.Lock()
         self._pending: defaultdict[str, list[tuple[str, float]]] = defaultdict(list)
-        """By their sender: what they wait for, and until when; "" waits for no answer."""
+        """Request ids and their expiry times, by sender. The id "" means that no reply is expected."""
         self._read, self._forget_stream = Adapter.call, TxTask.remove_task
 
     def admit(self, chunk: Message) -> None:
-        """Look at a piece of a message to this process.
+        """Count a request to this process when its first chunk arrives.
 
         Raises:
-            Refused: it is of one too many.
+            MessageRefusedError: The sender has too many pending requests.
         """
         is_reply = chunk.get_header(StreamHeaderKey.CHANNEL) == REPLY_CHANNEL
-        # With this piece NVFlare begins to read, each time that it comes.
+        # NVFlare starts a read every time chunk 0 arrives, even for a repeated one.
         if is_reply or chunk.get_header(StreamHeaderKey.SEQUENCE) != 0:
             return
         if get_chunk_sender(chunk, self._untrusted) is None:
@@ -135,11 +150,18 @@ class PendingRequestLimiter:
             pending = self._pending[sender]
             pending[:] = [request_id for request_id in pending if request_id[1] > now_s]
             if len(pending) >= MAX_PENDING_REQUESTS:
-                raise MessageRefusedError(f"{sender} sends on, and does not say that answers came")
+                raise MessageRefusedError(f"{sender} has too many unread or unacknowledged requests")
             pending.append((_request_id(chunk.headers), now_s + PENDING_REQUEST_SECONDS))
 
     def read(self, adapter: Any, incoming: Any, *args: Any, **kwargs: Any) -> None:
-        """NVFlare's ``Adapter.call``, which waits for the rest of a message, reads it and has it answered."""
+        """Replace `Adapter.call`: handle a streamed request, then release it if it expects no reply.
+
+        Args:
+            adapter: NVFlare's `Adapter`.
+            incoming: The future of the incoming stream.
+            *args: Passed to the original method.
+            **kwargs: Passed to the original method.
+        """
         try:
             self._read(adapter, incoming, *args, **kwargs)
         finally:
@@ -147,7 +169,7 @@ class PendingRequestLimiter:
                 self._remove(incoming.headers.get(MessageHeaderKey.ORIGIN), "")
 
     def forget_stream(self, sent: Any) -> None:
-        """NVFlare's ``TxTask.remove_task``: what was sent has come, or is given up."""
+        """Replace `TxTask.remove_task`: release a request once its reply is delivered or abandoned."""
         self._forget_stream(sent)
         if request_id := _request_id(sent.headers or {}):
             self._remove(sent.target, request_id)
@@ -170,20 +192,25 @@ def _stream_key(chunk: Message) -> _Key:
 
 
 def _is_in_flight(key: _Key) -> bool:
-    """Whether NVFlare waits for more of a message."""
+    """Return whether NVFlare is waiting for more chunks of this stream."""
     task = RxTask.rx_task_map.get(key)
     return task is not None and not task.completed and not task.failed
 
 
 def process_frame_with_limit(manager: Any, connection: Any, frame: bytes) -> None:
-    """NVFlare's ``ConnManager.process_frame``, for which a connection waits.
+    """Replace `ConnManager.process_frame`, adding backpressure for each site.
 
-    NVFlare reads on without end, and whoever sends fastest has all others wait behind what lies there.
+    NVFlare queues frames without limit, so the fastest sender delays everyone else.
+
+    Args:
+        manager: NVFlare's `ConnManager`.
+        connection: The connection whose reader thread is calling; it blocks while its site has no free slot.
+        frame: The received frame.
     """
     if manager.stopped:
         return
     slots = _frame_slots(manager, connection)
-    # Not for ever: what a frame's work waits for may come behind it.
+    # Time out to avoid deadlock: a running frame may be waiting for a later one.
     has_slot = slots.acquire(timeout=FRAME_SLOT_TIMEOUT_SECONDS)
 
     def process() -> None:
@@ -193,24 +220,24 @@ def process_frame_with_limit(manager: Any, connection: Any, frame: bytes) -> Non
             if has_slot:
                 slots.release()
 
-    # It is raised when the process is about to end.
+    # The executor raises this during shutdown.
     with contextlib.suppress(RuntimeError):
         manager.frame_mgr_executor.submit(process)
 
 
 def _frame_slots(manager: Any, connection: Any) -> threading.BoundedSemaphore:
-    """Those of a site's connections together; each of the server's own processes has its own."""
+    """Return the semaphore that a site's connections share. Each server process has its own."""
     known = connection.sfm_endpoint
     site = FQCN.split(known.endpoint.name)[0] if known else FQCN.ROOT_SERVER
     owner = vars(connection if site == FQCN.ROOT_SERVER else manager)
     slots: threading.BoundedSemaphore = owner.setdefault(
-        f"places of {site}", threading.BoundedSemaphore(MAX_FRAMES)
+        f"frame slots of {site}", threading.BoundedSemaphore(MAX_FRAMES)
     )
     return slots
 
 
 def disable_statistics() -> None:
-    """Have NVFlare count nothing: it counts by words of each message, without end, and nobody may ask."""
+    """Disable NVFlare's message statistics, which grow without limit under keys that peers choose."""
     HistPool.record_value = CounterPool.increment = lambda *_args, **_more: None
 
 
@@ -219,24 +246,24 @@ _get_dict_payload = ConnManager.get_dict_payload
 
 
 def restrict_handshakes() -> None:
-    """Let a connection say once, and shortly, who it is, and forget that when it ends.
+    """Allow one short handshake per connection, and forget its endpoint when the connection closes.
 
-    NVFlare keeps each name for ever, and whatever else was said with it.
+    NVFlare would keep every endpoint name, and all other handshake data, forever.
     """
     names = threading.RLock()
 
     def get_dict_payload(prefix: Any, frame: bytes) -> Any:
         if prefix.length > MAX_HANDSHAKE_BYTES:
-            raise CommError(CommError.BAD_DATA, "a connection says more than its name")
+            raise CommError(CommError.BAD_DATA, "the handshake is too large")
         return _get_dict_payload(prefix, frame)
 
     def update_endpoint(manager: Any, connection: Any, handshake: dict[str, Any]) -> None:
         name = handshake.get(HandshakeKeys.ENDPOINT_NAME)
         if not isinstance(name, str) or len(name) > MAX_NAME_CHARACTERS:
-            raise CommError(CommError.BAD_DATA, "a connection says no name")
+            raise CommError(CommError.BAD_DATA, "the handshake has no valid endpoint name")
         with names:
             if connection.sfm_endpoint is not None:
-                raise CommError(CommError.BAD_DATA, "a connection says its name again")
+                raise CommError(CommError.BAD_DATA, "the connection repeated its handshake")
             _update_endpoint(manager, connection, {HandshakeKeys.ENDPOINT_NAME: name})
 
     def close_connection(manager: Any, connection: Any) -> None:

@@ -1,8 +1,13 @@
-"""One job's process at the server or at a site: ``python -m tier_local.nvflare_patches.job_process server|site …``.
+"""Entry point of a job's process on the server or at a site; the first argument says which.
 
-It is NVFlare's own, without what costs every round seconds: NVFlare's sleeps for three at its end, when all
-is sent and closed, and a site's would load torch and the rest only when its task is there. Here a site does
-that while it connects.
+Replaces: running NVFlare's `runner_process` or `worker_process` module directly.
+
+Why: each job process needs the patches too. This also saves seconds per round: it skips NVFlare's
+three-second sleep at exit, and a site imports torch while it connects. On the server it blocks the import of
+torch and collects garbage more often, to keep memory small.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_server_memory.py` and
+`tests/integration/tier_local/test_federation.py`.
 """
 
 import argparse
@@ -23,18 +28,19 @@ from tier_local.policy.schema import read_policy
 
 
 def main() -> int:
-    """Run the process to its end; NVFlare's exit code."""
+    """Apply the patches, run NVFlare's job process, and return its exit code."""
     role = sys.argv.pop(1)
     apply_patches(load_kit_from_arguments())
     if role == "site":
         from nvflare.private.fed.app.client import worker_process as process
 
-        # All that NVFlare's thread imports too is there before the other thread begins.
+        # Finish the imports that both threads need before the second thread starts.
         import tier_local.job.executor  # noqa: F401
 
         _preload_learner(_site_name())
     else:
-        # At a job's end NVFlare looks after torch's downloads, of which there are none, and would load torch.
+        # At the end of a job NVFlare would import torch, only to clean up tensor downloads that we never
+        # make.
         sys.modules["torch"] = None  # type: ignore[assignment]
         from nvflare.private.fed.app.server import runner_process as process
 
@@ -48,13 +54,13 @@ def main() -> int:
 
 
 def _tune_garbage_collector() -> None:
-    """Have what NVFlare leaves behind of a message found soon.
+    """Make full collections frequent and cheap.
 
-    A message that was sent and its future refer to each other, and so stay, with a piece of an adapter, until
-    the collector looks at everything. What is imported by now it need not look at.
+    A sent message and its future form a reference cycle that holds an adapter chunk until the next full
+    collection. Freezing excludes everything imported so far from those collections.
     """
     gc.freeze()
-    # It looks at everything when that has grown by a quarter; from here on it counts without what is frozen.
+    # A full collection needs 25% growth. This one resets the baseline to exclude frozen objects.
     gc.collect()
     gc.set_threshold(300, 2, 2)
 
@@ -67,11 +73,11 @@ def _site_name() -> str:
 
 
 def _preload_learner(site: str) -> None:
-    """Load what training needs, in a thread; where no policy permits to train, nothing will be trained."""
+    """Import the training libraries in a thread, unless the site has no policy and will refuse."""
     with suppress(InnerRoundError):
         own = load_site_file(site)
         if own.policy_file is not None:
-            # Before anything can look for one.
+            # Must happen before torch can initialize CUDA.
             hide_gpus(read_policy(own.policy_file).resources)
         elif not own.is_simulated:
             return

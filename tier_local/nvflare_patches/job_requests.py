@@ -1,7 +1,12 @@
-"""What the server's process of a job takes of the sites' processes: words for themselves, and few of them.
+"""Validation of requests from sites' job processes to the server's job process.
 
-NVFlare believes what a request says of its sender, writes its words into the audit log, and ends the job for
-all when one site's answer has a certain return code.
+Wraps: the server's callbacks for the `server_command` and `aux_communication` channels (installed by
+`filtered_cell`).
+
+Why: NVFlare trusts the identity that a request claims, copies its fields into the audit log, and aborts the
+whole job when one site replies with a code in `ServerRunner.ABORT_RETURN_CODES`.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_job_requests.py`.
 """
 
 from typing import Any
@@ -14,30 +19,35 @@ from nvflare.private.fed.server.server_runner import ServerRunner
 from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 _MAX_FIELD_CHARACTERS = 200
-"""Of a task's name or number."""
+"""Maximum length of a task name, task id or audit event id."""
 
 
 def check_job_request(site: str, channel: str, request: Any) -> None:
-    """Let a request of a site's process pass; an answer with which the site fails is its own failure.
+    """Validate a site's request, and downgrade a job-aborting return code to a failure of that site.
+
+    Args:
+        site: The authenticated name of the sending site.
+        channel: The NVFlare channel on which the request arrived.
+        request: The decoded payload. Its return code may be changed in place.
 
     Raises:
-        Refused: it speaks for another, or brings more than words where words belong.
-        AttributeError, TypeError, ValueError: it makes no sense.
+        MessageRefusedError: It claims another identity, or a name or id is not short, printable text.
+        AttributeError, TypeError, ValueError: It is malformed.
     """
     if not isinstance(request, Shareable):
-        raise MessageRefusedError(f"{site} does not send what NVFlare sends")
+        raise MessageRefusedError(f"{site} sent a request that is not a Shareable")
     if channel == CellChannel.AUX_COMMUNICATION:
         peer_props = request.get_peer_props()
     else:
         peer_props = request.get_peer_context().get_all_public_props()
     if peer_props.get(ReservedKey.IDENTITY_NAME) != site:
-        raise MessageRefusedError(f"{site} speaks for another")
+        raise MessageRefusedError(f"{site} claims another site's identity")
     for field in (
         request.get_header(ReservedHeaderKey.AUDIT_EVENT_ID, ""),
         request.get_header(FLContextKey.TASK_NAME, ""),
         request.get_cookie(FLContextKey.TASK_ID, ""),
     ):
         if not isinstance(field, str) or len(field) > _MAX_FIELD_CHARACTERS or not field.isprintable():
-            raise MessageRefusedError(f"{site} does not name a task")
+            raise MessageRefusedError(f"{site} sent an invalid task name or id")
     if request.get_return_code() in ServerRunner.ABORT_RETURN_CODES:
         request.set_return_code(ReturnCode.EXECUTION_EXCEPTION)

@@ -1,6 +1,12 @@
-"""How a server and a site start the processes of a job: as NVFlare does, but by ``job_process``.
+"""Job launchers that start job processes through `job_process`.
 
-Named in the holder's own kit (``kit``), not in a job.
+Replaces: `ServerProcessJobLauncher` and `ClientProcessJobLauncher`. The kit names these subclasses; a job
+cannot.
+
+Why: NVFlare's launchers would start unpatched processes, do not quote paths, and let a server start any
+number of jobs at a site.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_launchers.py`.
 """
 
 import shlex
@@ -15,43 +21,44 @@ from nvflare.app_common.job_launcher.client_process_launcher import ClientProces
 from nvflare.app_common.job_launcher.server_process_launcher import ServerProcessJobLauncher
 
 MAX_JOBS = 8
-"""Of a site at a time; an honest server schedules four, and one that has ended takes a moment."""
+"""Concurrent jobs per site. An honest server schedules four, and finished ones linger briefly."""
 
 _MODULE = "tier_local.nvflare_patches.job_process"
 _PATHS = (JobProcessArgs.WORKSPACE, JobProcessArgs.STARTUP_DIR, JobProcessArgs.APP_ROOT)
 
 
 class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
-    """Starts the server's process of a job."""
+    """Launcher of a job's process on the server."""
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
-        """The command line."""
+        """Return the command line of the job's process."""
         return _build_command(super().get_command, job_meta, fl_ctx, "server")
 
 
 class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare ships no types
-    """Starts a site's process of a job."""
+    """Launcher of a job's process at a site."""
 
     def launch_job(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> JobHandleSpec:
-        """Start it.
+        """Start the job's process.
 
         Raises:
-            RuntimeError: so many run already; the hospital's policy bounds the memory of each.
+            RuntimeError: `MAX_JOBS` are already running. The policy limits memory per job, so their number
+                must be limited too.
         """
-        # This one is among them.
+        # The list already includes this job.
         if len(fl_ctx.get_engine().get_all_job_ids()) > MAX_JOBS:
-            raise RuntimeError(f"{MAX_JOBS} jobs run here already")
+            raise RuntimeError(f"{MAX_JOBS} jobs are already running at this site")
         return super().launch_job(job_meta, fl_ctx)
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
-        """The command line."""
+        """Return the command line of the job's process."""
         return _build_command(super().get_command, job_meta, fl_ctx, "site")
 
 
 def _build_command(
     get_command: Callable[..., str], job_meta: dict[str, Any], fl_ctx: FLContext, role: str
 ) -> str:
-    """NVFlare's own command, with another module in it. It is split as a shell would, so paths are quoted."""
+    """Return NVFlare's command with our module, and with paths quoted for shell-style splitting."""
     arguments = fl_ctx.get_prop(FLContextKey.JOB_PROCESS_ARGS)
     arguments[JobProcessArgs.EXE_MODULE] = ("-m", f"{_MODULE} {role}")
     for name in arguments.keys() & _PATHS:

@@ -1,10 +1,12 @@
-"""The port on which a federation's process listens: nobody who connects keeps others out.
+"""TCP listener and connections on which one peer cannot block the others.
 
-NVFlare makes the TLS handshake where it accepts connections, and waits for it without end: who connects and
-says nothing is the last one that is let in. Here each connection makes its own, in a thread and in time.
+Replaces: `tcp_driver.TcpStreamServer` and, on the server, `socket_conn.SocketConnection`.
 
-What is said on a connection NVFlare sends with the threads that work for all, which wait for whoever does not
-read it. At a federation's server each connection has a thread of its own for that.
+Why: NVFlare performs the TLS handshake in its accept loop without a timeout, so one silent client blocks all
+new connections. Here each handshake has its own thread and a timeout. NVFlare also sends from shared threads,
+which block on a peer that does not read. Here each of the server's connections has its own writer thread.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_listener.py`.
 """
 
 import contextlib
@@ -23,27 +25,27 @@ from nvflare.fuel.hci.security import get_certificate_common_name
 
 HANDSHAKE_SECONDS = 10.0
 MAX_HANDSHAKES = 200
-"""At a time; past it the oldest ends. An honest one takes a fraction of a second."""
+"""Concurrent TLS handshakes; beyond this the oldest is dropped. A real one takes under a second."""
 MAX_CONNECTIONS = 64
-"""Of the holder of one certificate; past it, its oldest ends. A site has one, and one for each job."""
+"""Connections per certificate; beyond this the oldest is dropped. A site needs one, plus one per job."""
 MAX_QUEUED_BYTES = 32 << 20
-"""That wait for the holder of one certificate to read them; past it, the connection ends."""
+"""Unsent bytes per certificate; beyond this the connection is closed."""
 
 
 class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare's listener, whose connections do not wait for one another."""
+    """NVFlare's TCP server, with concurrent TLS handshakes and a connection limit per peer."""
 
     daemon_threads = True
 
     def __init__(self, *args: Any) -> None:
         self._lock = threading.Lock()
         self._open: dict[socket.socket, str | None] = {}
-        """Connections, the oldest first, and their certificates' holders; None: the handshake is not over."""
+        """Each open connection's certificate name, oldest first. None during the handshake."""
         super().__init__(*args)
         self.socket.do_handshake_on_connect = False
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        """Serve a connection to its end, in a thread of its own."""
+        """Perform the TLS handshake and serve the connection. Runs in the connection's own thread."""
         with self._slot(None, MAX_HANDSHAKES, request):
             request.settimeout(HANDSHAKE_SECONDS)
             try:
@@ -57,7 +59,7 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
 
     @contextlib.contextmanager
     def _slot(self, peer_name: str | None, limit: int, connection: socket.socket) -> Iterator[None]:
-        """A place among the holder's connections, whose oldest ends when there are too many."""
+        """Count a connection for a peer, dropping that peer's oldest one if it exceeds `limit`."""
         with self._lock:
             self._open[connection] = peer_name
             own = [each for each, name in self._open.items() if name == peer_name]
@@ -72,21 +74,21 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
 
 
 def _shut_down(connection: socket.socket) -> None:
-    """Have all who read or write on a connection stop. They are at it, so that only they can close it.
+    """Interrupt all reads and writes on a socket, leaving it to its users to close it.
 
-    Its number would go to the next connection, and what they still write, too.
+    Closing it here would free the descriptor for the next connection, which would get their pending writes.
     """
     with contextlib.suppress(OSError):
-        # Not TLS's own, which would pull it from under them.
+        # Not SSLSocket.shutdown, which discards the TLS state that other threads are using.
         socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
 
 class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships no types
-    """A connection to a site, for which nobody waits who has something to say."""
+    """Connection whose sends never block: frames are queued for its own writer thread."""
 
     closing: bool
     server: ClassVar[str | None] = None
-    """Whose certificate the server's own processes have, one for each job."""
+    """The server's certificate name, which its own job processes also use."""
     _lock = threading.Lock()
     _queued_bytes: ClassVar[Counter[str]] = Counter()
 
@@ -94,17 +96,18 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         super().__init__(*args, **kwargs)
         self._peer_name = str(self.get_conn_properties().get(DriverParams.PEER_CN.value))
         if self._peer_name == self.server:
-            # By itself: hospitals decide what one of them gets to read, and another job has no part in that.
-            self._queued_bytes = Counter[str]()  # type: ignore[misc] # in place of the one for all
+            # Count each server job separately: sites influence how much one job receives, and must not affect
+            # another job that way.
+            self._queued_bytes = Counter[str]()  # type: ignore[misc] # shadows the shared counter
         self._frames = SimpleQueue[Any]()
         self._writer = threading.Thread(target=self._write, name="write-frames", daemon=True)
         self._writer.start()
 
     def send_frame(self, frame: Any) -> None:
-        """Have a frame sent.
+        """Queue a frame for sending.
 
         Raises:
-            CommError: its receiver has left too many unread; the connection is closed.
+            CommError: The peer has too many unsent bytes. The connection is closed.
         """
         with self._lock:
             if self.closing:
@@ -115,16 +118,16 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
                 self._frames.put(frame)
         if is_over_limit:
             self.close()
-            raise CommError(CommError.TIMEOUT, f"{self._peer_name} does not read what it is sent")
+            raise CommError(CommError.TIMEOUT, f"{self._peer_name} is not reading its messages")
 
     def read_loop(self) -> None:
-        """Take in what comes until the connection ends; nobody uses it any more then."""
+        """Read until the connection ends, then stop the writer thread."""
         super().read_loop()
         self.close()
         self._writer.join()
 
     def close(self) -> None:
-        """End the connection; what was not sent is lost."""
+        """Close the connection and discard unsent frames."""
         with self._lock:
             if not self.closing:
                 self.closing = True
@@ -135,7 +138,7 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         while (frame := self._frames.get()) is not None:
             try:
                 if not self.closing:
-                    # A frame that is not taken in time ends the connection.
+                    # A send timeout closes the connection.
                     super().send_frame(frame)
             except CommError:
                 self.close()

@@ -1,7 +1,11 @@
-"""Entries of a log that stay what they are, whoever's words are in them.
+"""Protection against log injection and oversized log records.
 
-NVFlare logs what a message says of its sender and its task: a hospital could write lines of its own into the
-log of its network's server, or fill it.
+Replaces: the `logging` module's record factory, for the whole process.
+
+Why: NVFlare logs sender and task names verbatim, so a hospital could forge lines in the server's log or fill
+it.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_log_escaping.py`.
 """
 
 import logging
@@ -9,13 +13,13 @@ import re
 from typing import Any
 
 MAX_CHARACTERS = 10_000
-"""Of an entry, and of the trace of an error in it."""
+"""Maximum length of a log message, and separately of its traceback."""
 
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029]")
 
 
 class _EscapedLogRecord(logging.LogRecord):
-    """One whose further lines do not look like entries."""
+    """Log record whose continuation lines are indented, so that they cannot pass for new records."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -31,5 +35,5 @@ def _escape(text: str) -> str:
 
 
 def escape_log_records() -> None:
-    """Log so from now on, in this process."""
+    """Truncate and escape every log record that this process creates from now on."""
     logging.setLogRecordFactory(_EscapedLogRecord)

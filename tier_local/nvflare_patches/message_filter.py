@@ -1,12 +1,15 @@
-"""What comes into a process of a federation: only what a round needs, from whom it says to be from.
+"""Message filter: authenticates each message's sender and checks it against the allowlist.
 
-NVFlare's cells take requests from any other cell of the federation, believe what a message's headers say of
-its sender, and hand on what is for others. Here each message is judged before NVFlare looks at it: asked,
-answered, in pieces, or on its way to others.
+Runs before: `CoreCell.process_message` (installed by `filtered_cell`).
 
-Who sends is who the certificate of the connection names. A site may speak for itself and its own processes,
-the server for itself and its processes of jobs; a parent has judged already what it hands to its own job.
-What they may say stands in ``messages``. All else is refused, and logged once for each kind and sender.
+Why: NVFlare's cells accept requests from any cell of the federation, trust the sender named in the headers,
+and forward messages for others. This filter checks every request, reply, chunk and forwarded message first.
+
+The sender is identified by the connection's certificate. A site may speak for itself and its job processes,
+and so may the server. A job process trusts its parent process, which has already filtered what it forwards.
+`message_rules` lists who may send what; everything else is refused.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_message_filter.py`.
 """
 
 from collections.abc import Collection
@@ -33,16 +36,16 @@ from tier_local.provisioning.kit import NODE_NAME_MARKER
 _SERVER = "server"
 _NODE_PREFIX = "_admin_"
 _SAMPLE_ADMIN_COMMAND = "train.abort"
-"""Who may give this one may give orders."""
+"""Stands in for an admin command that is not decoded yet: its senders may use the admin channel."""
 
 
 class MessageRefusedError(Exception):
-    """A message is not from whom it says, or not for whom it came to; the words say which."""
+    """An incoming message is forged, misaddressed, over a limit or not permitted."""
 
 
 @dataclass(frozen=True)
 class FederationNames:
-    """Who this process is for, and who its server is, as their certificates say."""
+    """The certificate names of this process's owner and of its server."""
 
     own: str
     server: str
@@ -50,7 +53,7 @@ class FederationNames:
 
 @dataclass(frozen=True)
 class _Cell:
-    """A cell by its name: ``server``, ``server.JOB``, ``SITE``, ``SITE.JOB`` or ``_admin_…``."""
+    """A parsed cell name: `server`, `server.JOB`, `SITE`, `SITE.JOB` or `_admin_…`."""
 
     name: str
     party: Party
@@ -60,7 +63,7 @@ class _Cell:
     def parse(cls, name: object) -> "_Cell":
         root, *jobs = str(name or "").split(".")
         if not root or len(jobs) > 1 or "" in jobs:
-            raise MessageRefusedError(f"{name!r} is the name of no cell here")
+            raise MessageRefusedError(f"{name!r} is not a valid cell name")
         job = jobs[0] if jobs else None
         if root.startswith(_NODE_PREFIX):
             return cls(root, Party.NODE)
@@ -69,7 +72,7 @@ class _Cell:
         return cls(root, Party.SITE_JOB if job else Party.SITE, job)
 
     def belongs_to(self, peer_name: str, names: FederationNames) -> bool:
-        """Whether the holder of a certificate may speak for this cell."""
+        """Return whether the peer with this certificate name may speak for this cell."""
         if self.party is Party.NODE:
             return NODE_NAME_MARKER in peer_name
         return peer_name == (names.server if self.name == _SERVER else self.name)
@@ -78,10 +81,17 @@ class _Cell:
 def check_message(
     names: FederationNames, receiver: str, endpoint: str, peer_name: str | None, message: Message
 ) -> None:
-    """Let a message pass that came to the cell ``receiver`` from the holder of a certificate.
+    """Check that an incoming message is authentic and permitted.
+
+    Args:
+        names: The certificate names of this process and its server.
+        receiver: The name of the receiving cell.
+        endpoint: The cell name that the peer gave when it connected.
+        peer_name: The common name in the peer's certificate, or None if it has none.
+        message: The message; its payload is not decoded yet.
 
     Raises:
-        Refused: it may not.
+        MessageRefusedError: The message must be dropped.
     """
     header = message.get_header
     if not peer_name:
@@ -90,13 +100,13 @@ def check_message(
     if not _Cell.parse(endpoint).belongs_to(peer_name, names):
         raise MessageRefusedError(f"{peer_name} is not {endpoint}")
     if peer_name == names.own and endpoint == receiver.rpartition(".")[0]:
-        pass  # the parent, which has judged who speaks
+        pass  # forwarded by the parent process, which has checked the sender
     elif not origin.belongs_to(peer_name, names) or (origin.party is Party.NODE and origin.name != endpoint):
         raise MessageRefusedError(f"{peer_name} does not speak for {header(MessageHeaderKey.ORIGIN)}")
     elif peer_name != names.server and header(CellMessageHeaderKeys.CLIENT_NAME, peer_name) != peer_name:
         raise MessageRefusedError(f"{peer_name} signs as {header(CellMessageHeaderKeys.CLIENT_NAME)}")
     if header(MessageHeaderKey.CONN_URL):
-        raise MessageRefusedError("it asks for a connection of its own")
+        raise MessageRefusedError("the message requests an ad hoc connection")
     target = _Cell.parse(header(MessageHeaderKey.DESTINATION))
     if header(MessageHeaderKey.MSG_TYPE) == MessageType.RETURN:
         lost, sent = _unwrap_returned(origin, target, message)
@@ -106,17 +116,17 @@ def check_message(
 
 
 def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
-    """Whether one cell may send the other such a message."""
+    """Check that `origin` may send this kind of message to `target`."""
     header = message.get_header
     channel, topic = str(header(MessageHeaderKey.CHANNEL)), str(header(MessageHeaderKey.TOPIC))
     is_reply = header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ
     if channel == STREAM and topic == STREAM_DATA:
         channel, topic = str(header(StreamHeaderKey.CHANNEL)), str(header(StreamHeaderKey.TOPIC))
         if header(StreamHeaderKey.CHANNEL) is None and header(StreamHeaderKey.ERROR_MSG):
-            # The sender gives up a message of its own; NVFlare does not say which channel it was for.
+            # The sender aborts its own stream. NVFlare does not include the channel in that case.
             channel, topic = STREAM, STREAM_ERROR
         elif channel == STREAM:
-            raise MessageRefusedError("a piece of a piece")
+            raise MessageRefusedError("streams cannot be nested")
         if channel == REPLY_CHANNEL:
             is_reply = True
             channel, _, topic = topic.partition(":")
@@ -125,12 +135,12 @@ def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
     is_between_sites = _SERVER not in (origin.name, target.name) and origin.name != target.name
     is_of_another_job = origin.job and target.job and origin.job != target.job
     if is_between_sites or is_of_another_job:
-        raise MessageRefusedError(f"{origin.name} has nothing to say to {target.name}")
+        raise MessageRefusedError(f"{origin.name} may not send messages to {target.name}")
     if is_reply and channel == CellChannel.CELLNET and message.payload:
-        # NVFlare would take it for the answer to any question, without those who look at answers.
-        raise MessageRefusedError(f"{origin.name} says more than goodbye")
+        # NVFlare would accept the payload as the reply to any request, bypassing reply filters.
+        raise MessageRefusedError(f"{origin.name} attached a payload to a cellnet reply")
     if channel == ADMIN_CHANNEL and topic == ADMIN_CHANNEL:
-        # The order itself stands in the message, and is judged when NVFlare has read it.
+        # The command is in the payload, and is checked after NVFlare has decoded it.
         topic = _SAMPLE_ADMIN_COMMAND
     requester, responder = (target, origin) if is_reply else (origin, target)
     if not may_send(requester.party, responder.party, channel, topic):
@@ -140,52 +150,52 @@ def _check_route(origin: _Cell, target: _Cell, message: Message) -> None:
 
 
 def _require_on_route(origin: _Cell, sender: _Cell, lost: _Cell) -> None:
-    """Who says that a message did not arrive could have lost it: the server, or the site at either end."""
+    """Require that a failed delivery is reported by the server, the sender or the recipient."""
     if origin.name not in (_SERVER, sender.name, lost.name):
-        raise MessageRefusedError(f"{origin.name} answers for {lost.name}")
+        raise MessageRefusedError(f"{origin.name} is not on the route to {lost.name}")
 
 
 def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_Cell, Message]:
-    """For whom a message was that comes back to its sender, and the message."""
+    """Return the intended recipient and the original headers of a message returned as undeliverable."""
     sent = Message(dict(message.get_header(MessageHeaderKey.ORIGINAL_HEADERS) or {}))
     lost = _Cell.parse(sent.get_header(MessageHeaderKey.DESTINATION))
     if sent.get_header(MessageHeaderKey.MSG_TYPE) != MessageType.REQ:
-        raise MessageRefusedError(f"{origin.name} returns what asks nothing")
+        raise MessageRefusedError(f"{origin.name} returned a message that is not a request")
     if message.payload:
-        # NVFlare takes it for the answer, without those who look at answers.
-        raise MessageRefusedError(f"{origin.name} says more than that it returns a message")
+        # NVFlare would accept the payload as the reply, bypassing reply filters.
+        raise MessageRefusedError(f"{origin.name} attached a payload to a returned message")
     _require_on_route(origin, sender, lost)
     return lost, sent
 
 
 def is_from(message: Message, parties: Collection[Party]) -> bool:
-    """Whether a judged message is from one of these."""
+    """Return whether an already checked message comes from one of these parties."""
     return _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
 
 
 def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None:
-    """Whose server or site a judged message is from, if it is a piece of another and they are of these."""
+    """Return the sending site or server if the message is a stream chunk from `parties`, else None."""
     origin = _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN))
     is_piece = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
     return origin.name if is_piece and origin.party in parties else None
 
 
 def get_job_site(sender: str) -> str | None:
-    """The site whose process of a job has this name, if it is a site's."""
+    """Return the site's name if `sender` names a site's job cell, else None."""
     cell = _Cell.parse(sender)
     return cell.name if cell.party is Party.SITE_JOB else None
 
 
 def is_admin_command_allowed(sender: str, command: str) -> bool:
-    """Whether a site takes this order from the cell with that name."""
+    """Return whether a site accepts this admin command from the cell named `sender`."""
     return may_send(_Cell.parse(sender).party, Party.SITE, ADMIN_CHANNEL, command)
 
 
 def _check_stream_receipt(origin: _Cell, sender: _Cell, topic: str, message: Message) -> None:
-    """NVFlare numbers its streams one by one, and ends a stream when anybody says that it went wrong."""
+    """Check a stream ack or error. Stream ids are guessable, and NVFlare accepts these from anyone."""
     header = message.get_header
     reporter = header(MessageHeaderKey.ORIGIN)
     stream = ByteStreamer.tx_task_map.get(header(StreamHeaderKey.STREAM_ID))
     if topic == STREAM_ACK and stream is not None and stream.target != reporter:
-        raise MessageRefusedError(f"{reporter} acknowledges what was sent to another")
+        raise MessageRefusedError(f"{reporter} acknowledged a stream that was sent to another cell")
     _require_on_route(origin, sender, _Cell.parse(header(StreamHeaderKey.FAILED_DESTINATION, reporter)))

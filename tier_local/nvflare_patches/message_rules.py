@@ -1,11 +1,11 @@
-"""Every message of NVFlare's that a cell of a federation answers, judged: who may send it to whom.
+"""Allowlist of NVFlare's messages: who may send each channel and topic to whom.
 
-What is not here is refused, and so is what is here for nobody. ``gate`` applies this table to all that
-comes in, ``docs/inner-messages.md`` is made from it, and a test holds it against the cells of the installed
-NVFlare.
+This module patches nothing; `message_filter` applies the table to every incoming message. Unlisted messages
+are refused, as are those listed without a route. The topic `*` covers a whole channel. Running this module
+prints `docs/inner-messages.md`.
 
-A cell is one of NVFlare's ends of a connection: the server's process and its process of a job, a site's
-process and its process of a job, the network's node. A channel whose topic is ``*`` is judged as a whole.
+Tests: `tests/unit/tier_local/nvflare_patches/test_message_filter.py`, which also checks that every topic of
+the installed NVFlare is listed.
 """
 
 import sys
@@ -15,7 +15,7 @@ from enum import StrEnum
 
 
 class Party(StrEnum):
-    """What a cell is in its federation."""
+    """The role of a cell (an NVFlare messaging endpoint) in its federation."""
 
     SERVER = "server"
     SERVER_JOB = "server's job"
@@ -25,7 +25,7 @@ class Party(StrEnum):
 
 
 Route = tuple[Party, Party]
-"""From whom to whom."""
+"""A sender and a receiver."""
 
 _SITE_TO_SERVER: Route = (Party.SITE, Party.SERVER)
 _NODE_TO_SERVER: Route = (Party.NODE, Party.SERVER)
@@ -41,7 +41,7 @@ _STREAMS = (
     *(_SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
 )
 _UNDELIVERED = (*_STREAMS, _SITE_TO_OWN_JOB, (Party.SITE, Party.SERVER_JOB), (Party.SERVER, Party.SITE_JOB))
-"""A parent says it too: for its process of the job, and to it when the server is away."""
+"""A parent process also reports failed deliveries: for its job, and to it when the server is down."""
 _NEIGHBOURS = (
     *(_SITE_TO_SERVER, _SERVER_TO_SITE, _NODE_TO_SERVER, (Party.SERVER, Party.NODE)),
     *(_SITE_TO_OWN_JOB, _OWN_JOB_TO_SITE, _SERVER_TO_OWN_JOB, _OWN_JOB_TO_SERVER),
@@ -49,19 +49,19 @@ _NEIGHBOURS = (
 )
 
 ADMIN_CHANNEL = "admin"
-"""The channel of the server's orders to a site. Their topic stands in the message, not in its headers."""
+"""Channel of the server's admin commands to a site. Their topic is in the payload, not the headers."""
 STREAM = "sm__STREAM"
 STREAM_DATA = "sm__DATA"
-"""Carries messages of other channels in pieces; it is the carried message that is judged."""
+"""Carries chunks of messages of other channels. The rule of the carried message applies."""
 STREAM_ACK = "sm__ACK"
 STREAM_ERROR = "sm__ERROR"
 REPLY_CHANNEL = "return_only"
-"""The channel of answers in pieces; their topic is channel and topic of what was asked."""
+"""Channel of streamed replies. Their topic is the request's `channel:topic`."""
 
 
 @dataclass(frozen=True)
 class MessageRule:
-    """A kind of message, who may send it to whom, and what it does."""
+    """A kind of message, what it does, and its permitted routes (none means always refused)."""
 
     channel: str
     topic: str
@@ -70,7 +70,7 @@ class MessageRule:
 
 
 def _refused(channel: str, topics: Mapping[str, str]) -> Iterator[MessageRule]:
-    """Topics of a channel that nobody may use, with what they do."""
+    """Yield a rule without routes for each topic; `topics` maps topics to descriptions."""
     return (MessageRule(channel, topic, description) for topic, description in topics.items())
 
 
@@ -220,19 +220,26 @@ _ROUTES = {(rule.channel, rule.topic): frozenset(rule.routes) for rule in MESSAG
 
 
 def is_listed(channel: str, topic: str) -> bool:
-    """Whether the table says who may use this; ``*`` stands for whatever the channel is asked."""
+    """Return whether the table has a rule for this topic; for `*`, any rule for the channel."""
     if topic == "*":
         return any(rule.channel == channel for rule in MESSAGE_RULES)
     return (channel, topic) in _ROUTES or (channel, "*") in _ROUTES
 
 
 def may_send(sender: Party, receiver: Party, channel: str, topic: str) -> bool:
-    """Whether the table has this message from one to the other."""
+    """Return whether the table permits a message.
+
+    Args:
+        sender: The role of the sending cell.
+        receiver: The role of the receiving cell.
+        channel: NVFlare's channel name.
+        topic: NVFlare's topic name.
+    """
     return (sender, receiver) in _ROUTES.get((channel, topic), ())
 
 
 def render_markdown() -> str:
-    """``docs/inner-messages.md``."""
+    """Render the table as the Markdown reference page."""
     return _INTRODUCTION + "".join(map(_row, MESSAGE_RULES))
 
 

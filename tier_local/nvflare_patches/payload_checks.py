@@ -1,12 +1,20 @@
-"""What no message may hold: a file of its receiver's, or what its receiver would have to fetch.
+"""Restrictions on what NVFlare's serializer (FOBS) may do while it decodes a message.
 
-NVFlare can write into a message that a value lies in a file. Whoever reads such a message and sends the value
-on, as its answers do with cookies, reads that file and sends it: the server's key, or a patient's record.
-Or it writes where an array is to be had, and its receiver fetches that into memory, however large it is.
-Nothing here is sent so; adapters have a way of their own (``transfers``).
+Replaces: the decomposers of `Datum` and `DatumRef`, `lobs.get_datum_dir`, `fobs._type_name_whitelist`,
+`Internalizer.internalize` and `Cell.decode_pass_through_channels`.
 
-Nor may a message say how values of a type are read and written that its receiver has not met yet: NVFlare
-would go by its sender's word for all others, until the process ends.
+Why: by default a message can
+
+* declare that a value is stored in a local file. A receiver that echoes the value, as replies do with
+  cookies, would send that file: the server's key, or patient records.
+* point to an array of any size, which the receiver downloads into memory.
+* choose the decomposer for a type that the receiver has not seen yet, which then applies to all peers until
+  the process ends.
+
+Collegium uses none of these features; adapters travel through `file_transfer`.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_payload_checks.py` and
+`tests/integration/tier_local/nvflare_patches/test_file_transfer.py`.
 """
 
 from typing import Any, NoReturn
@@ -24,59 +32,59 @@ from nvflare.private.defs import CellChannel
 
 
 class FileInMessageError(ValueError):
-    """A message says that a part of it lies in a file."""
+    """A message refers to a file or carries one."""
 
 
 class _RejectingDatumDecomposer(Decomposer):  # type: ignore[misc] # NVFlare ships no types
-    """For values apart from their message, which are never written into it: there stand references."""
+    """Decomposer that rejects an inline `Datum`. Legitimate messages contain only references to them."""
 
     def supported_type(self) -> Any:
         return Datum
 
     def decompose(self, target: Any, manager: Any = None) -> NoReturn:
-        raise FileInMessageError("a value apart cannot be written into a message")
+        raise FileInMessageError("a Datum cannot be serialized inline")
 
     def recompose(self, data: Any, manager: Any = None) -> NoReturn:
-        raise FileInMessageError("a message names a file")
+        raise FileInMessageError("the message refers to a file")
 
 
 class _SingleUseDatumRefDecomposer(DataClassDecomposer):  # type: ignore[misc] # NVFlare ships no types
-    """For the place of a value that comes apart from its message."""
+    """Decomposer that resolves a `DatumRef` immediately and consumes its datum."""
 
     def recompose(self, data: Any, manager: Any = None) -> Any:
         return manager.datums.pop(super().recompose(data, manager).datum_id).value
 
 
 def reject_file_references() -> None:
-    """Refuse, from now on, each message to this process that names a file or brings one."""
-    # Not by NVFlare's own function, which leaves what is there already.
+    """Make this process reject every message that refers to a file or carries one."""
+    # fobs.register would keep the decomposer that is already registered.
     fobs._decomposers[get_class_name(Datum)] = _RejectingDatumDecomposer()
     lobs.get_datum_dir = _refuse_file
 
 
 def restrict_decodable_types() -> None:
-    """Read, from now on, no types but those that this process knows by itself."""
+    """Make this process decode only types that it has registered itself."""
     # NVFlare registers the rest of what a round needs before the first message can come.
     fobs.register_enum_types(DataKind, JobMetaKey, ParamsType)
     fobs._type_name_whitelist = set()
 
 
 def resolve_datums_once() -> None:
-    """Put, from now on, a value that comes apart from its message in its one place there, at once.
+    """Resolve each out-of-band value (datum) once, at the moment its reference is decoded.
 
-    Whoever names it a thousand times would have it a thousand times in the answer, which repeats cookies. And
-    NVFlare looks for such places in all that it has read, again for each value that holds others.
+    Otherwise a sender could reference one datum a thousand times and have it repeated in the reply's cookies.
+    NVFlare would also rescan the decoded data for references at every level of nesting.
     """
     fobs._decomposers[get_class_name(DatumRef)] = _SingleUseDatumRefDecomposer(DatumRef)
     Internalizer.internalize = lambda _internalizer, target: target
 
 
 def disable_array_downloads() -> None:
-    """Leave arrays where they are, from now on, that a message to this process says are to be had."""
+    """Stop this process from downloading the arrays that a message points to."""
     channels = frozenset({CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION, OBJ_DOWNLOADER_CHANNEL})
-    # For each cell from its first message on: it cannot set its own.
+    # A class-level property covers every cell from its first message, and ignores assignments.
     Cell.decode_pass_through_channels = property(lambda _cell: channels, lambda _cell, _value: None)
 
 
 def _refuse_file() -> NoReturn:
-    raise FileInMessageError("a message brings a file")
+    raise FileInMessageError("the message carries a file")

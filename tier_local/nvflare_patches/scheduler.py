@@ -1,9 +1,14 @@
-"""When NVFlare's server starts a job, and when it ends one on which nobody works any more.
+"""Job scheduler that tolerates failing sites and ends jobs that can no longer finish.
 
-A site that dies does not end a job that can do without it. A job that cannot, and one whose server died, end
-as soon as that shows, so that whoever wants it can ask again; NVFlare would have them run for ever.
+Replaces: `DefaultJobScheduler` (the server's kit names this subclass; a job cannot), the engine's
+`validate_targets`, `job_runner.check_client_replies`, and the callback for job failure reports.
 
-Named in the server's own kit (``kit``), not in a job.
+Why: NVFlare ends a job when any one site fails, even if enough others remain. Conversely, a job whose
+required site or server was restarted runs forever. Here such a job fails promptly, so that it can be
+resubmitted.
+
+Tests: `tests/unit/tier_local/nvflare_patches/test_scheduler.py` and
+`tests/integration/tier_local/test_federation.py`.
 """
 
 import contextlib
@@ -27,18 +32,18 @@ from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
 
 _MAX_REPLY_CHARACTERS = 200
-"""Of a site's answer; NVFlare keeps them with the job."""
+"""Maximum length of a site's reply text, which NVFlare stores with the job."""
 
 
 class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare's scheduler, for jobs that can do without some of their sites."""
+    """NVFlare's scheduler, adapted to jobs that do not need all of their sites."""
 
     def _check_client_resources(
         self, job: Job, resource_reqs: dict[str, dict[str, Any]], fl_ctx: FLContext
     ) -> dict[str, tuple[bool, str]]:
-        """Ask the sites as NVFlare does, but no longer than it waits for them elsewhere; here it takes 15 s.
+        """Query the sites as NVFlare does, but with the admin timeout instead of its fixed 15 s.
 
-        A site that does not answer is left out of the job from its start.
+        A site that does not reply is left out of the job.
         """
         engine = fl_ctx.get_engine()
         admin_server = engine.server.admin_server
@@ -52,12 +57,12 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
         return {reply.client_name: _parse_resource_reply(reply.reply) for reply in replies}
 
     def handle_event(self, event_type: str, fl_ctx: FLContext) -> None:
-        """At the server's start and whenever a site shows itself, end what nobody works on any more."""
+        """Install the patches at start-up, and clean up dead jobs and sessions as sites report in."""
         super().handle_event(event_type, fl_ctx)
         if event_type in (EventType.CLIENT_REGISTER_PROCESSED, EventType.CLIENT_HEARTBEAT_PROCESSED):
             _remove_stale_sessions(fl_ctx.get_engine().server)
         if event_type == EventType.SYSTEM_BOOTSTRAP:
-            # Whatever runs according to the store ran under a server that died.
+            # Any job that the store lists as running belonged to a server that died.
             fl_ctx.get_engine().job_runner.update_abnormal_finished_jobs((), fl_ctx)
         elif event_type == EventType.SYSTEM_START:
             _tolerate_missing_sites_at_start(fl_ctx.get_engine())
@@ -74,15 +79,16 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
 
 
 def _tolerate_missing_sites_at_start(engine: Any) -> None:
-    """Have a job start without a site that signs out meanwhile; NVFlare would give up the job for all."""
+    """Let a job start without a site that has just disconnected; NVFlare would abort the job."""
     find = engine.validate_targets
     engine.validate_targets = lambda sites: (find(sites)[0], [])
-    # It counts the answers. Who gave none is left out after it, and too few sites end the job themselves.
+    # The original requires a reply from every site. Silent sites are dropped later, and the job fails by
+    # itself if too few remain.
     job_runner.check_client_replies = lambda **_asked: []
 
 
 def _remove_stale_sessions(server: Any) -> None:
-    """A site that signs in again has a new one; NVFlare would keep all for ever."""
+    """Remove the old sessions of sites that registered again; NVFlare would keep them forever."""
     known = {*server.tokens, *server.admin_server.get_client_tokens()}
     for token in known - {*server.client_manager.clients}:
         server.remove_client_data(token)
@@ -90,9 +96,10 @@ def _remove_stale_sessions(server: Any) -> None:
 
 
 def _tolerate_site_failures(job_id: str, fl_ctx: FLContext) -> None:
-    """Stop counting the ends of a job's sites, if fewer than all of them must answer.
+    """Stop tracking the sites' exit status if the job does not need all of them.
 
-    NVFlare would end a job whose process died at any one site. One that too few sites can start ends here.
+    NVFlare would end the job when its process dies at any site. A job that too few sites could start is
+    failed here.
     """
     engine = fl_ctx.get_engine()
     job, runner = _get_job(job_id, engine), engine.job_runner
@@ -105,9 +112,9 @@ def _tolerate_site_failures(job_id: str, fl_ctx: FLContext) -> None:
 
 
 def _handle_failure_report(report: CellMessage, engine: Any) -> CellMessage:
-    """A site says how its process of a job ended: taken as NVFlare does, if all sites have to answer.
+    """Pass a site's job failure report to NVFlare only if the job needs all of its sites.
 
-    Otherwise one site could end the job in the moment before ``_tolerate_site_failures``.
+    Otherwise one site could end the job just before `_tolerate_site_failures` runs.
     """
     with contextlib.suppress(AttributeError, TypeError):
         job = _get_job(str(report.payload.get(JobFailureMsgKey.JOB_ID)), engine)
@@ -122,7 +129,7 @@ def _get_job(job_id: str, engine: Any) -> Job:
 
 
 def _fail_jobs_of_restarted_site(site: str, fl_ctx: FLContext) -> None:
-    """End the jobs that need a site which was started again since, and so knows nothing of them."""
+    """Fail the jobs that need a site which has restarted, and so no longer knows about them."""
     engine = fl_ctx.get_engine()
     present = engine.get_client_from_name(site)
     for job_id, process in list(engine.run_processes.items()):
@@ -134,16 +141,16 @@ def _fail_jobs_of_restarted_site(site: str, fl_ctx: FLContext) -> None:
 
 
 def _job_sites(job: Job) -> set[str]:
-    """Those that a job is for, without the server."""
+    """Return the sites that a job is deployed to, excluding the server."""
     return {site for part in job.deploy_map.values() for site in extract_participants(part)} - {
         SERVER_SITE_NAME
     }
 
 
 def _parse_resource_reply(reply: Message | None) -> tuple[bool, str]:
-    """Whether the site has what is asked, and under which token it reserved that."""
+    """Return whether a site has the resources, and its reservation token or reason for declining."""
     if reply is None:
-        return False, "no answer"
+        return False, "no reply"
     try:
         if reply.get_header(MsgHeader.RETURN_CODE, ReturnCode.OK) != ReturnCode.OK:
             return False, str(reply.body)[:_MAX_REPLY_CHARACTERS]
@@ -152,5 +159,5 @@ def _parse_resource_reply(reply: Message | None) -> tuple[bool, str]:
             str(reply.body.get_header(ShareableHeader.RESOURCE_RESERVE_TOKEN, ""))[:_MAX_REPLY_CHARACTERS],
         )
     except (AttributeError, TypeError, ValueError):
-        # A site can answer anything, and after an error here NVFlare would never schedule a job again.
-        return False, "its answer makes no sense"
+        # A site can send anything, and an exception here would stop NVFlare's scheduler for good.
+        return False, "malformed reply"

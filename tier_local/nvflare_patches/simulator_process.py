@@ -1,7 +1,11 @@
-"""NVFlare's simulator, whose sites are forks of one process that has torch loaded.
+"""Entry point of NVFlare's simulator, with sites forked from one process that has imported torch.
 
-NVFlare starts a program for each site. Each would load torch, transformers and PEFT, which takes six seconds
-of a core: on one machine, a good part of a short round.
+Replaces: the `subprocess` module inside NVFlare's `simulator_runner`.
+
+Why: NVFlare starts a new interpreter per site. Each would spend six CPU seconds importing torch, transformers
+and PEFT, which is a large part of a short round on one machine.
+
+Tests: `tests/integration/tier_local/test_job.py`.
 """
 
 import os
@@ -28,20 +32,20 @@ _SIMULATOR_PACKAGE = "nvflare.private.fed.app.simulator"
 
 
 class _ForkedSite:
-    """A site's process, with what NVFlare wants of a ``subprocess.Popen``."""
+    """A forked site process, with the part of the `subprocess.Popen` interface that NVFlare uses."""
 
     returncode = None
-    """Nobody knows it: this process is not its parent."""
+    """Always unknown, because this process is not the site's parent."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
 
     def poll(self) -> int | None:
-        """Whether it has ended."""
+        """Return None while the process runs, and 0 once it has exited."""
         return None if is_alive(self.pid) else 0
 
     def wait(self, timeout: float) -> None:
-        """Wait until it has. Raises TimeoutExpired."""
+        """Wait for the process to exit, or raise `subprocess.TimeoutExpired`."""
         try:
             psutil.Process(self.pid).wait(timeout)
         except psutil.NoSuchProcess:
@@ -50,11 +54,11 @@ class _ForkedSite:
             raise subprocess.TimeoutExpired(_SIMULATOR_PACKAGE, timeout) from error
 
     def terminate(self) -> None:
-        """Tell it to end."""
+        """Send SIGTERM."""
         self._send(signal.SIGTERM)
 
     def kill(self) -> None:
-        """End it."""
+        """Send SIGKILL."""
         self._send(signal.SIGKILL)
 
     def _send(self, number: signal.Signals) -> None:
@@ -63,9 +67,9 @@ class _ForkedSite:
 
 
 def main() -> None:
-    """Run the simulator with the arguments of NVFlare's own program."""
+    """Run the simulator. Takes the same command line as NVFlare's own."""
     ours, theirs = Pipe()
-    # Before NVFlare has any thread.
+    # Fork before NVFlare starts any thread.
     if os.fork() == 0:
         ours.close()
         _run_fork_server(theirs)
@@ -83,12 +87,12 @@ def main() -> None:
 
 
 def _run_fork_server(requests: Connection) -> None:
-    """A fork for each command that is asked for, until nobody is there to ask."""
-    # Else torch would begin to use a GPU when it looks for one, and forks could not.
+    """Fork a site for each command received, until the pipe is closed."""
+    # Otherwise looking for a GPU initializes CUDA, which forked children then cannot use.
     os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"
     import_module(f"{_SIMULATOR_PACKAGE}.simulator_worker")
     import_module("tier_local.training.learner")
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the system need not keep their exit codes
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap children automatically
     with suppress(EOFError):
         while True:
             command, environment = requests.recv()
@@ -100,7 +104,7 @@ def _run_fork_server(requests: Connection) -> None:
 
 
 def _run_site(command: Sequence[str], environment: dict[str, str]) -> None:
-    """What ``python -m …simulator_worker ARGUMENTS`` does, but for its sleep at the end."""
+    """Run NVFlare's `simulator_worker` in this process, without its sleep at exit."""
     from nvflare.private.fed.app.simulator import simulator_worker
 
     code = 1
@@ -112,7 +116,7 @@ def _run_site(command: Sequence[str], environment: dict[str, str]) -> None:
         arguments = simulator_worker.parse_arguments()
         simulator_worker.mpm.run(main_func=simulator_worker.main, run_dir=arguments.workspace, args=arguments)
         code = 0
-    except BaseException:  # what else Python would write, and then end
+    except BaseException:  # print it as the interpreter would, then exit
         traceback.print_exc()
     finally:
         sys.stdout.flush()

@@ -1,0 +1,1 @@
+"""Provisioning of a network's federation: its CA, certificates and NVFlare startup kits."""

@@ -1,4 +1,4 @@
-"""A session with a federation's server with an admin's kit; NVFlare's errors become ours."""
+"""Admin sessions with a federation's server, with NVFlare's errors translated to ours."""
 
 import contextlib
 import io
@@ -10,23 +10,25 @@ from tier_local.provisioning.kit import Kit, Role
 
 CONNECT_SECONDS = 10.0
 _COMMAND_SECONDS = 30.0
-"""How long a busy server may take to answer a command; by default NVFlare gives it up after five seconds."""
+"""Timeout of one command. NVFlare's default of five seconds is too short for a busy server."""
 
 
 class ServerUnavailableError(JobFailedError):
-    """The federation's server does not answer now; it may in a moment."""
+    """The federation's server is not responding; a retry may succeed."""
 
 
 @contextlib.contextmanager
 def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterator[Any]:
-    """NVFlare's session with the server that the kit names.
+    """Open an NVFlare session with the kit's server, and close it when the block ends.
+
+    NVFlare errors raised inside the block are translated too.
 
     Raises:
-        InvalidInputError: it is not an admin's kit.
-        ServerUnavailableError: the server does not answer.
-        JobFailedError: the server refuses; all calls of the session raise these too.
+        InvalidInputError: The kit is not an admin kit.
+        ServerUnavailableError: The server does not respond.
+        JobFailedError: The server rejects the login or a command.
     """
-    # Late: the import takes a second, and bad input is reported without it.
+    # Imported late, because it takes a second and reporting invalid input does not need it.
     from nvflare.apis.fl_exception import FLCommunicationError
     from nvflare.fuel.flare_api import api_spec
     from nvflare.fuel.flare_api.flare_api import new_secure_session
@@ -50,7 +52,9 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         api_spec.SubmitTokenJobDeleted,
         api_spec.JobNotFound,
     ) as error:
-        raise JobFailedError(f"the federation's server at {host}:{port} refuses: {error}") from error
+        raise JobFailedError(
+            f"the federation's server at {host}:{port} rejected the request: {error}"
+        ) from error
     except (
         api_spec.NoConnection,
         api_spec.SessionClosed,
@@ -60,12 +64,12 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         RuntimeError,
     ) as error:
         raise ServerUnavailableError(
-            f"the federation's server at {host}:{port} does not answer: {error}"
+            f"the federation's server at {host}:{port} does not respond: {error}"
         ) from error
 
 
 def list_connected_sites(kit: Kit) -> tuple[str, ...]:
-    """The names of the sites that are connected with the server now; errors as ``admin_session``."""
+    """Return the sorted names of the sites connected to the server. Raises as `admin_session` does."""
     # NVFlare prints while it connects.
     with contextlib.redirect_stdout(io.StringIO()), admin_session(kit) as session:
         return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))

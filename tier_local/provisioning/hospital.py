@@ -1,4 +1,4 @@
-"""A hospital's machine: its settings, its key and first policy, and the kit from its network's answer."""
+"""Set-up of a hospital's machine: settings, default policy, signing request and kit."""
 
 import json
 import os
@@ -22,40 +22,41 @@ from tier_local.training import model_cache
 
 SETTINGS_FILE = "hospital.toml"
 _SETTINGS_HEADER = """\
-# The settings of this hospital's site; `collegium hospital doctor` tries them.
-# Paths start at this file's folder. Start the site again after a change.
+# The settings of this hospital's site; `collegium hospital doctor` checks them.
+# Paths are relative to this file's folder. Restart the site after a change.
 
 """
 
 
 class HospitalSettings(BaseModel):
-    """``hospital.toml``."""
+    """The contents of `hospital.toml`."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     name: SiteName
-    """The hospital's name in its network. It stands in its certificate, so it cannot be changed later."""
+    """The hospital's name in its network. It is part of the certificate and cannot be changed later."""
     network: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
     ca_fingerprint: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
-    """The fingerprint of the network's authority, as the network told it by telephone. An answer of any other
-    authority is refused."""
+    """The SHA-256 fingerprint of the network's CA. Get it from the network over a separate channel, such as by
+    telephone. Certificates from any other CA are rejected.
+    """
     data_folder: Path
-    """The records: train.jsonl to learn from, heldout.jsonl to vote with. The policy must name it."""
+    """The folder of records: train.jsonl for training, heldout.jsonl for voting. The policy must list it."""
     model_cache: Path = Path("models")
     """The folder of base models. The site only reads it."""
     policy_file: Path = Path("policy/policy.json")
-    """What this hospital permits. Keep it in a folder of its own."""
+    """The hospital's policy. Keep it in a folder of its own."""
     state_folder: Path = Path("state")
-    """Where the log of all that left the hospital is kept."""
+    """The folder for the egress log and the consent ledger."""
     kit: Path = Path("kit")
     """The folder with the hospital's key and certificate."""
     threads: Annotated[int, Field(ge=1, le=256)] = 1
-    """Threads to compute with."""
+    """The number of CPU threads for training and evaluation."""
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The settings in a file, with absolute paths. Raises InvalidInputError."""
+        """Read a settings file and make its paths absolute. Raises `InvalidInputError`."""
         try:
             return read_settings(cls, path)
         except InvalidSettingsError as error:
@@ -63,20 +64,20 @@ class HospitalSettings(BaseModel):
 
     @property
     def request_file(self) -> Path:
-        """What goes to the network; it holds no secret."""
+        """The certificate signing request to send to the network. It contains no secret."""
         return self.kit / provision.REQUEST_FOLDER / f"{self.name}.request.zip"
 
     @property
     def has_kit(self) -> bool:
-        """Whether the network's answer has been taken."""
+        """Whether a signed certificate has been installed."""
         return (self.kit / "startup").exists()
 
     def signed_file(self, settings_file: Path) -> Path:
-        """Where the network's answer is looked for."""
+        """Return the path, next to the settings file, at which the signed certificate is expected."""
         return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
 
     def site_file(self) -> SiteFile:
-        """What the site's processes work with."""
+        """Build the `SiteFile` that the site's processes read."""
         workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
         return SiteFile(
             site=self.name,
@@ -86,14 +87,14 @@ class HospitalSettings(BaseModel):
             progress_file=workspace / "progress.json",
             process_file=workspace / "process",
             recipient=f"the server of {self.network}",
-            # Not resolved: a link in the policy's place is to be seen, and refused, by who reads it.
+            # Not resolved: `read_policy` must see a symlink in order to refuse it.
             policy_file=self.policy_file.absolute(),
             state_folder=self.state_folder.absolute(),
         )
 
 
 def default_policy(site: str, data_folder: Path) -> dict[str, object]:
-    """Return the default policy: no task is approved, and no error's words leave. ``docs/policy.md``."""
+    """Return the default policy, which approves no task and shares no error messages."""
     return {
         "schema": "collegium.policy/1",
         "site": site,
@@ -122,13 +123,17 @@ def default_policy(site: str, data_folder: Path) -> dict[str, object]:
 
 
 def write_policy(file: Path, policy: dict[str, object]) -> None:
-    """Where others can write a policy, or beside it, it counts as none; whatever the user's umask is."""
+    """Write a policy with owner-only permissions, whatever the umask; `read_policy` needs them."""
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     atomic_write(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
 
 
 def render_settings(values: Mapping[str, object]) -> str:
-    """A ``hospital.toml`` with these values; None is left out. Raises InvalidInputError where one is wrong."""
+    """Render a commented `hospital.toml` from these values, omitting those that are None.
+
+    Raises:
+        InvalidInputError: A value is invalid.
+    """
     provision.check_site_name(str(values["name"]))
     try:
         HospitalSettings.model_validate({name: value for name, value in values.items() if value is not None})
@@ -138,7 +143,16 @@ def render_settings(values: Mapping[str, object]) -> str:
 
 
 def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
-    """Make what is missing of settings, folders, policy, key and request. Raises InvalidInputError, OSError."""
+    """Create whichever of a hospital's folders, policy, key and signing request are missing.
+
+    Args:
+        settings_file: The path of `hospital.toml`.
+        text: New contents for that file, or None to use the existing file.
+
+    Raises:
+        InvalidInputError: The settings are invalid.
+        OSError: A file or folder cannot be created.
+    """
     if text is not None:
         atomic_write(settings_file, text.encode(), is_private=True)
     hospital = HospitalSettings.read(settings_file)
@@ -153,15 +167,17 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
 
 
 def create_signing_request(hospital: HospitalSettings) -> None:
-    """A new key and its request; a kit keeps its old key until it is answered. Raises InvalidInputError."""
+    """Create a new key and signing request. An existing kit keeps its key until this is signed."""
     provision.create_request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
 
 
 def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
-    """The kit, made or renewed by an answer that has come, and as the settings are now.
+    """Return the hospital's kit, ready to run with the current settings.
+
+    If a signed certificate has arrived, it is installed first, creating or renewing the kit.
 
     Raises:
-        InvalidInputError: there is neither kit nor answer, the answer is not this hospital's, or a folder is missing.
+        InvalidInputError: There is no certificate yet, it is not this hospital's, or a folder is unreadable.
     """
     signed_file = hospital.signed_file(settings_file)
     if signed_file.exists():
@@ -171,7 +187,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
             )
         except InvalidInputError as error:
             raise InvalidInputError(
-                f"{signed_file} is not the answer of the authority in {settings_file} to {hospital.request_file}; "
+                f"{signed_file} was not issued for {hospital.request_file} by the CA in {settings_file}; "
                 f"remove it, and ask the network for another ({error})"
             ) from error
         signed_file.unlink()
@@ -183,11 +199,11 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
             f"{settings_file} names {hospital.name}, and {kit.folder} is the kit of {kit.name}"
         )
     for folder in (hospital.data_folder, hospital.model_cache):
-        # The site can never read a folder that is not there when it starts.
+        # The sandbox is fixed at start-up, so a folder that is missing now stays unreadable.
         if not os.access(folder, os.R_OK | os.X_OK):
             raise InvalidInputError(
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
-                "Root lets that user read records by `collegium hospital init --data-folder FOLDER`"
+                "To grant access to records, run as root: `collegium hospital init --data-folder FOLDER`"
             )
     expires_unix_s = int(kit.certificate().valid_until.timestamp())
     kit.write_site_file(
@@ -197,22 +213,31 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
 
 
 def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path:
-    """Take a task's base model into the cache, unless it is there; its folder. Raises InvalidInputError."""
+    """Add a task's base model to the hospital's cache if it is missing, and return its folder.
+
+    Args:
+        hospital: The hospital's settings.
+        spec: The base model's source and expected digest.
+        at: A local copy of the model. Required if its source is a folder, and otherwise forbidden.
+
+    Raises:
+        InvalidInputError: `at` does not fit the source, or the model's digest is wrong.
+    """
     if not model_cache.model_path(spec.digest, hospital.model_cache).is_dir():
         if (spec.source.kind == "folder") != (at is not None):
             how = "get that folder from the task's author, and name it with" if at is None else "leave out"
             raise InvalidInputError(f"the task's base model is {spec.source}: {how} --at")
         if (found := model_cache.add(spec.source, hospital.model_cache, at)) != spec.digest:
             raise InvalidInputError(
-                f"that is another model ({found}) than the task's ({spec.digest}): remove "
+                f"the model's digest ({found}) differs from the task's ({spec.digest}): remove "
                 f"{model_cache.model_path(found, hospital.model_cache)}, and ask the task's author"
             )
     return model_cache.find(spec, hospital.model_cache)
 
 
 def missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
-    """What to do while the network has not answered."""
+    """Return the instructions for a hospital whose request has not been signed yet."""
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
-        f"and put its answer at {hospital.signed_file(settings_file)}"
+        f"and put the signed file it returns at {hospital.signed_file(settings_file)}"
     )

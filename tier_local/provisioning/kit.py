@@ -1,7 +1,8 @@
-"""A startup kit of NVFlare's as this package sets it up: what its holder is, may run, and keeps to himself.
+"""NVFlare startup kits: their identity, certificates and locked-down configuration.
 
-A kit is a folder: ``startup`` (certificate, key, where the server is), ``local`` (what its holder allows)
-and, at a site, ``sites/NAME.json`` (its ``SiteFile``). It stays with its holder, who made the key in it.
+A kit is a folder with `startup/` (certificate, key, server address), `local/` (what its holder permits) and,
+at a site, `sites/NAME.json` (its `SiteFile`). The key is generated on the holder's machine and never leaves
+it.
 """
 
 import json
@@ -27,10 +28,10 @@ _T = TypeVar("_T")
 
 SITE_FILES_FOLDER = "sites"
 NODE_NAME_MARKER = "@"
-"""In the names of nodes, and in no site's."""
+"""Occurs in every node's certificate name, and in no site's."""
 
 _ADMIN_ROLE = "lead"
-"""The role of whoever submits jobs, here the network's node."""
+"""NVFlare's role for a job submitter, here the network's node."""
 _RIGHTS = {
     "submit_job": "any",
     "manage_job": "n:submitter",
@@ -42,21 +43,22 @@ _RIGHTS = {
     "byoc": "none",
     "server-predeployed-flwr": "none",
 }
-"""What the node may do: nobody may bring code, run commands, or stop a hospital's processes."""
+"""The node's permissions. Nobody may submit code, run shell commands or stop a hospital's processes."""
 _LOG_STREAMER = "site_log_streamer"
 _LAUNCHER = "process_launcher"
 _SCHEDULER_CLASS = "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
 _JOB_POLL_SECONDS = 0.5
-"""How often the server's process of a job looks whether the job has ended; NVFlare's default is 3 seconds."""
+"""How often the server's job process checks whether the job has ended; NVFlare's default is 3 s."""
 _ADMIN_TIMEOUT_SECONDS = 5.0
-"""How long the server waits for a site at each step of a job's start; a frozen one costs this much."""
+"""How long the server waits for a site, such as a frozen one, at each step of starting a job."""
 _SCHEDULE = {"min_schedule_interval": 1.0, "max_schedule_interval": 5.0, "max_schedule_count": 1000}
-"""How often the server looks whether the sites are there that a job waits for. NVFlare's pauses grow to ten
-minutes, and after ten looks it gives the job up; here that is for whoever asked to say."""
+"""How often the server retries a job that is waiting for sites. By default NVFlare backs off to ten minutes and
+gives up after ten attempts; here the submitter decides when to give up.
+"""
 
 
 class Role(StrEnum):
-    """What a kit's holder is in the federation."""
+    """The role of a kit's holder in the federation."""
 
     SERVER = "server"
     SITE = "site"
@@ -69,7 +71,7 @@ RENEWAL_HINTS = {
     Role.ADMIN: _NODE_RENEWAL_HINT,
     Role.SITE: "at the hospital run `collegium hospital renew`",
 }
-"""How each gets a new certificate."""
+"""For each role, the instruction for renewing its certificate."""
 
 _STARTUP_FILE = {Role.SERVER: "fed_server.json", Role.SITE: "fed_client.json", Role.ADMIN: "fed_admin.json"}
 _LAUNCHER_CLASS = {
@@ -81,7 +83,7 @@ _CERTIFICATE = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "client"
 
 @dataclass(frozen=True)
 class Certificate:
-    """What matters of a certificate."""
+    """The fields of an X.509 certificate that Collegium uses."""
 
     common_name: str
     organization: str
@@ -91,15 +93,15 @@ class Certificate:
 
     @classmethod
     def read(cls, path: Path) -> "Certificate":
-        """The certificate in the file at ``path``.
+        """Read a PEM certificate.
 
         Raises:
-            InvalidInputError: it cannot be read or is none.
+            InvalidInputError: The file is unreadable or is not a certificate.
         """
         try:
             found = x509.load_pem_x509_certificate(read_input(path, "the certificate"))
         except ValueError as error:
-            raise InvalidInputError(f"{path} is no certificate") from error
+            raise InvalidInputError(f"{path} is not a valid PEM certificate") from error
 
         def subject(part: x509.ObjectIdentifier) -> str:
             values = found.subject.get_attributes_for_oid(part)
@@ -114,21 +116,21 @@ class Certificate:
         )
 
     def matches(self, key_file: Path) -> bool:
-        """Whether this is the certificate of the key in ``key_file``.
+        """Return whether this certificate belongs to the private key in `key_file`.
 
         Raises:
-            InvalidInputError: the key cannot be read or is none.
+            InvalidInputError: The file is unreadable or is not a private key.
         """
         try:
             key = serialization.load_pem_private_key(read_input(key_file, "the key"), password=None)
         except ValueError as error:
-            raise InvalidInputError(f"{key_file} is no private key") from error
+            raise InvalidInputError(f"{key_file} is not a valid private key") from error
         return _public_key_der(key.public_key()) == self.public_key
 
 
 @dataclass(frozen=True)
 class Kit:
-    """A startup kit in its place."""
+    """An NVFlare startup kit on disk. `name` is the common name in its certificate."""
 
     folder: Path
     role: Role
@@ -136,24 +138,26 @@ class Kit:
 
     @classmethod
     def load(cls, folder: Path) -> "Kit":
-        """The kit in ``folder``; its holder's name is the one in the certificate.
+        """Load the kit in `folder`.
 
         Raises:
-            InvalidInputError: there is none, or its certificate is not readable.
+            InvalidInputError: The folder is not a kit, or its certificate is unreadable.
         """
         role = next(
             (role for role, file in _STARTUP_FILE.items() if (folder / "startup" / file).is_file()), None
         )
         if role is None:
-            raise InvalidInputError(f"{folder} is no startup kit; `collegium node init` makes a network's")
+            raise InvalidInputError(
+                f"{folder} is not a startup kit; `collegium node init` creates a network's kits"
+            )
         kit = cls(folder.resolve(), role, "")
         return replace(kit, name=kit.certificate().common_name)
 
     def certificate(self) -> Certificate:
-        """The holder's certificate.
+        """Read the holder's certificate.
 
         Raises:
-            InvalidInputError: it is missing or no certificate.
+            InvalidInputError: It is missing or invalid.
         """
         return Certificate.read(self.certificate_file)
 
@@ -169,29 +173,29 @@ class Kit:
 
     @property
     def root_certificate_file(self) -> Path:
-        """The certificate of the network's own authority."""
+        """The certificate of the network's CA."""
         return self.folder / "startup" / "rootCA.pem"
 
     @property
     def site_files_folder(self) -> Path:
-        """Where the site's own file lies."""
+        """The folder that holds the site's `SiteFile`."""
         return self.folder / SITE_FILES_FOLDER
 
     @property
     def workspace(self) -> Path:
-        """Where its processes write."""
+        """The folder to which the kit's processes write."""
         return self.folder / "run"
 
     @property
     def startup_file_name(self) -> str:
-        """NVFlare's description of the connection."""
+        """The name of NVFlare's connection settings file in `startup/`."""
         return _STARTUP_FILE[self.role]
 
     def server_address(self) -> tuple[str, int]:
-        """Host and port of the federation's server.
+        """Return the host and port of the federation's server.
 
         Raises:
-            InvalidInputError: the kit's startup file is not NVFlare's.
+            InvalidInputError: The kit's startup file is malformed.
         """
 
         def address(startup: Any) -> tuple[str, int]:
@@ -204,10 +208,10 @@ class Kit:
 
     @property
     def server_name(self) -> str:
-        """The name in the certificate of the federation's server.
+        """The common name in the server's certificate.
 
         Raises:
-            InvalidInputError: the kit's startup file is not NVFlare's.
+            InvalidInputError: The kit's startup file is malformed.
         """
         if self.role is Role.SERVER:
             return self.name
@@ -222,7 +226,7 @@ class Kit:
             ) from error
 
     def write_local_config(self) -> None:
-        """Write what this kit's holder allows: no code of others, only the classes of this package."""
+        """Write the kit's NVFlare configuration, which allows only Collegium's classes and no job code."""
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
         _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
         if self.role is Role.SERVER:
@@ -231,7 +235,7 @@ class Kit:
             _write_json(self.folder / "local" / "resources.json", self._site_resources())
 
     def update_storage_paths(self) -> None:
-        """Have a server that was carried to another folder keep its jobs there; NVFlare wants whole paths."""
+        """Point a server's job storage at the kit's current folder, as NVFlare needs absolute paths."""
         if self.role is Role.SERVER:
             file = self.folder / "local" / "resources.json"
             _write_json(
@@ -239,7 +243,7 @@ class Kit:
             )
 
     def write_site_file(self, site: SiteFile) -> None:
-        """Say where the hospital's things are."""
+        """Store a site's local settings in the kit, where its job processes read them."""
         make_output_folder(self.site_files_folder)
         site.write(self.site_files_folder / f"{site.site}.json")
 
@@ -257,7 +261,7 @@ class Kit:
         return self._with_local_storage(resources)
 
     def _with_local_storage(self, resources: dict[str, Any]) -> dict[str, Any]:
-        """NVFlare's defaults lie in the system's temporary folder, the same for all servers of a machine."""
+        """Move storage into the kit. NVFlare defaults to a temporary folder that all servers share."""
         snapshots = resources["snapshot_persistor"]["args"]["storage"]["args"]
         snapshots["root_dir"] = str(self.workspace / "snapshots")
         for component in resources["components"]:
@@ -268,7 +272,7 @@ class Kit:
     def _site_resources(self) -> Mapping[str, Any]:
         resources = self._default_resources()
         resources["class_allow_list"] = [EXECUTOR_CLASS]
-        # A hospital's logs stay there: NVFlare would send its errors to the server as they come.
+        # Keep logs at the hospital: by default NVFlare streams errors to the server.
         resources["allow_log_streaming"] = False
         resources["components"] = [c for c in resources["components"] if c["id"] != _LOG_STREAMER]
         for component in resources["components"]:
@@ -285,8 +289,8 @@ class Kit:
 
 _COMM_CONFIG = {
     "allow_adhoc_conns": False,
-    # On the machine's own address listens the parent of a job's processes. By default anybody there could
-    # connect, and say to be anyone.
+    # Job processes connect to their parent on localhost. Without mTLS any local user could connect under any
+    # name.
     "internal": {"scheme": "tcp", "resources": {"host": "localhost", "connection_security": "mtls"}},
 }
 _AUTHORIZATION = {"format_version": "1.0", "permissions": {_ADMIN_ROLE: _RIGHTS}}

@@ -1,4 +1,4 @@
-"""Whether a kit can take part in its federation: its certificates, and the way to the server."""
+"""Doctor checks of a kit: its certificates and its connection to the server."""
 
 import socket
 import ssl
@@ -13,27 +13,30 @@ _CONNECT_SECONDS = 10.0
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
-    """Whether the kit's certificate fits its key and is valid, and its authority's too."""
+    """Check that the kit's certificate matches its key, and that it and the CA's are valid at `now`."""
     name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:
         own, ca = kit.certificate(), Certificate.read(kit.root_certificate_file)
         if not own.matches(kit.key_file):
-            return failed(name, f"it is not that of the key {kit.key_file}: {renewal}")
+            return failed(name, f"it does not match the key {kit.key_file}: {renewal}")
     except InvalidInputError as error:
         return failed(name, str(error))
     ca_check = check_certificate_validity(
-        "certificate of the network's authority",
+        "certificate of the network's CA",
         *(ca.valid_from, ca.valid_until, now),
-        "the network needs a new authority, and every hospital a new certificate",
+        "the network needs a new CA, and every hospital a new certificate",
     )
     own_check = check_certificate_validity(name, own.valid_from, own.valid_until, now, renewal)
     return ca_check if own_check.state == "ok" and ca_check.state != "ok" else own_check
 
 
 def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
-    """From when until when the certificate is valid that the server shows. Raises OSError.
+    """Connect to the server and return the start and end of its certificate's validity.
 
-    Connects as NVFlare does: TLS with both certificates, each signed by the network's authority.
+    Uses mutual TLS with the network's CA, as NVFlare does.
+
+    Raises:
+        OSError: The connection or the handshake fails.
     """
     host, port = kit.server_address()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -52,29 +55,36 @@ def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
 
 
 def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
-    """Whether the server answers, and with a certificate of the network's that is valid."""
+    """Check that the server is reachable and has a valid certificate from the network's CA.
+
+    Args:
+        kit: The kit to connect with.
+        now: The time at which the certificate must be valid.
+        must_run: Whether an unreachable server is a failure rather than a note.
+    """
     host, port = kit.server_address()
     try:
         valid_from, valid_until = fetch_server_validity(kit)
     except socket.gaierror as error:
         yield failed(
-            "server", f"the name {host} is not known here ({error.strerror}): add it to DNS or /etc/hosts"
+            "server",
+            f"the host name {host} cannot be resolved ({error.strerror}): add it to DNS or /etc/hosts",
         )
     except ssl.SSLError as error:
         yield failed(
             "server",
             f"TLS with {host}:{port} fails ({getattr(error, 'verify_message', None) or error.reason}): "
-            "see that no other program has the port, that both clocks are right, and that "
+            "check that no other program uses the port, that both clocks are right, and that "
             "`collegium node renew` was run in time",
         )
     except OSError as error:
         yield (failed if must_run else note)(
             "server",
-            f"nothing answers at {host}:{port} ({error.strerror or error}): start the network's node, "
-            "and let this port through the firewalls",
+            f"cannot connect to {host}:{port} ({error.strerror or error}): start the network's node, "
+            "and open this port in the firewalls",
         )
     else:
-        yield ok("server", f"it answers at {host}:{port}, and its certificate is the network's")
+        yield ok("server", f"reachable at {host}:{port}, with a certificate from the network's CA")
         yield check_certificate_validity(
             "certificate of the server", valid_from, valid_until, now, RENEWAL_HINTS[Role.SERVER]
         )

@@ -1,12 +1,15 @@
-"""Provisioning of a network's federation, distributed: every participant makes its own key.
+"""Distributed provisioning of a federation, in which every participant generates its own key.
 
-The network's coordinator holds the authority (``create_ca``). A participant makes a key and a request
-(``create_request``), which the coordinator approves (``sign_request``); with the answer the participant makes its kit
-(``install_kit``). Only requests and answers travel. At both borders a fingerprint is compared that came by
-another way, over the telephone say: the requester's key at the coordinator, the authority's certificate at
-the participant.
+1. The network's operator creates the CA (`create_ca`).
+2. A participant creates a key and a signing request (`create_request`).
+3. The operator signs the request (`sign_request`).
+4. The participant builds its kit from the signed file (`install_kit`).
 
-All of it is NVFlare's own (``nvflare cert`` and ``nvflare package``), run as commands.
+Only requests and signed files are exchanged. Each side verifies a fingerprint that it received over a
+separate channel, such as by telephone: the operator that of the requester's key, the participant that of the
+CA.
+
+The work is done by NVFlare's `nvflare cert` and `nvflare package` commands.
 """
 
 import json
@@ -34,9 +37,9 @@ _NVFLARE_TIMEOUT_S = 120.0
 
 CERTIFICATE_VALIDITY_DAYS = 360
 REQUEST_FOLDER = "request"
-"""Where in a kit lies what its certificate was asked for with."""
+"""Subfolder of a kit that holds its signing request and the matching key."""
 SIGNED_SUFFIX = ".signed.zip"
-SIGNED_FILE = "answer" + SIGNED_SUFFIX
+SIGNED_FILE = "certificate" + SIGNED_SUFFIX
 CA_VALIDITY_DAYS = 3650
 
 _PROFILE_FILE = "project_profile.yaml"
@@ -49,7 +52,7 @@ _MAX_REQUEST_BYTES = 1 << 20
 
 @dataclass(frozen=True)
 class CertificateAuthority:
-    """Who vouches for the participants of one network: a folder that only the coordinator has."""
+    """A network's CA: a folder that only the network's operator has."""
 
     folder: Path
     fingerprint: str
@@ -57,7 +60,7 @@ class CertificateAuthority:
 
 
 class SigningRequest(BaseModel):
-    """What a request says about who made it."""
+    """The identity and key fingerprint that a certificate signing request claims."""
 
     model_config = ConfigDict(frozen=True, extra="ignore")
 
@@ -68,18 +71,24 @@ class SigningRequest(BaseModel):
 
     @property
     def role(self) -> Role:
-        """What the requester wants to be."""
+        """The requested role."""
         return _ROLE[self.kind]
 
 
 def create_ca(folder: Path, network: str, server_host: str, server_port: int) -> CertificateAuthority:
-    """Make the authority of a network whose server will listen at this address.
+    """Create a network's certificate authority.
+
+    Args:
+        folder: Where to create it; must not exist.
+        network: The network's name.
+        server_host: The host name at which sites will reach the server.
+        server_port: The server's port.
 
     Raises:
-        InvalidInputError: there is one already, or NVFlare does not take a name or the address.
+        InvalidInputError: The folder exists, or NVFlare rejects the name or address.
     """
     if folder.exists():
-        raise InvalidInputError(f"{folder} holds an authority already")
+        raise InvalidInputError(f"{folder} already holds a CA")
     profile = {
         "name": _project_name(network),
         "scheme": "tcp",
@@ -98,7 +107,7 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
 
 
 def read_server_address(ca_folder: Path) -> tuple[str, int]:
-    """Host and port of the server of this authority's network. Raises InvalidInputError where there is none."""
+    """Return the server's host and port from a CA folder. Raises `InvalidInputError` if it is not one."""
     try:
         server = json.loads((ca_folder / _PROFILE_FILE).read_bytes())["server"]
         return server["host"], server["fed_learn_port"]
@@ -107,10 +116,10 @@ def read_server_address(ca_folder: Path) -> tuple[str, int]:
 
 
 def read_ca_fingerprint(ca_folder: Path) -> str:
-    """The fingerprint of the authority in this folder.
+    """Return the SHA-256 fingerprint of the CA in a folder.
 
     Raises:
-        InvalidInputError: there is none.
+        InvalidInputError: The folder holds no CA.
     """
     try:
         return str(json.loads((ca_folder / _CA_FILE).read_bytes())["rootCA_fingerprint"])
@@ -119,13 +128,19 @@ def read_ca_fingerprint(ca_folder: Path) -> str:
 
 
 def create_request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
-    """Make a key and a request in ``folder``; the key stays there. Returns the request's file.
+    """Create a private key and a signing request, and return the path of the request.
 
-    The server's name is the host name under which the sites reach it. A request that lies there already
-    is made anew, with a new key: this is how a certificate is renewed.
+    Any existing key and request in the folder are replaced; this is how a certificate is renewed.
+
+    Args:
+        folder: Receives the request and the key, which stays there.
+        network: The network's name.
+        name: The participant's name. For the server, the host name at which sites reach it.
+        role: The participant's role.
+        server_port: The port to listen on; only for the server.
 
     Raises:
-        InvalidInputError: one of the names is not taken.
+        InvalidInputError: A name is invalid.
     """
     if role is Role.SITE:
         check_site_name(name)
@@ -154,16 +169,18 @@ def create_request(folder: Path, network: str, name: str, role: Role, server_por
 
 
 def read_request(request_file: Path) -> SigningRequest:
-    """What a request says.
+    """Read the claims of a signing request, without verifying them.
 
     Raises:
-        InvalidInputError: it is none.
+        InvalidInputError: The file is not a signing request.
     """
     try:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
             return SigningRequest.model_validate_json(file.read(_MAX_REQUEST_BYTES))
     except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
-        raise InvalidInputError(f"{request_file} is no file that `collegium hospital init` made") from error
+        raise InvalidInputError(
+            f"{request_file} is not a signing request from `collegium hospital init`"
+        ) from error
 
 
 def sign_request(
@@ -174,20 +191,27 @@ def sign_request(
     signed_file: Path,
     days: int = CERTIFICATE_VALIDITY_DAYS,
 ) -> Path:
-    """Sign the request of the participant with this name, whose key has the fingerprint that it told.
+    """Verify a signing request, sign it with the CA, and return `signed_file`.
 
-    Returns the answer's file.
+    Args:
+        ca_folder: The CA's folder.
+        request_file: The participant's request.
+        name: The name that the request must have. It also determines the permitted role.
+        key_fingerprint: The fingerprint of the participant's key, received over a separate channel.
+        signed_file: Where to write the result; must end in `SIGNED_SUFFIX`.
+        days: How long the certificate is valid.
 
     Raises:
-        InvalidInputError: the request is for another name, or to be what only another may be; the key is another one;
-            or NVFlare refuses the request.
+        InvalidInputError: The name, role or key does not match, or NVFlare rejects the request.
     """
     if not signed_file.name.endswith(SIGNED_SUFFIX):
-        raise InvalidInputError(f"{signed_file}: NVFlare wants the answer's name to end with {SIGNED_SUFFIX}")
+        raise InvalidInputError(
+            f"{signed_file}: NVFlare requires the signed file's name to end with {SIGNED_SUFFIX}"
+        )
     signing_request = read_request(request_file)
     if signing_request.name != name or signing_request.role is not _role_for_name(name, ca_folder):
         raise InvalidInputError(
-            f"{request_file} asks to be the {signing_request.role} {signing_request.name}, not {name}"
+            f"{request_file} is a request for the {signing_request.role} {signing_request.name}, not {name}"
         )
     if _normalize_fingerprint(key_fingerprint) != _normalize_fingerprint(signing_request.public_key_sha256):
         raise InvalidInputError(
@@ -203,11 +227,7 @@ def sign_request(
 
 
 def _role_for_name(name: str, ca_folder: Path) -> Role:
-    """What a participant with this name is: the server is called like its host, a node like an address.
-
-    Raises:
-        InvalidInputError: nobody may have this name, or there is no authority in the folder.
-    """
+    """Derive the role from a name: the server's is its host, and a node's contains `@`."""
     if name == read_server_address(ca_folder)[0]:
         return Role.SERVER
     if NODE_NAME_MARKER in name:
@@ -217,18 +237,24 @@ def _role_for_name(name: str, ca_folder: Path) -> Role:
 
 
 def check_site_name(name: str) -> None:
-    """Raise InvalidInputError where no hospital may have this name."""
+    """Raise `InvalidInputError` if `name` is malformed or reserved as a site name."""
     if re.fullmatch(SITE_NAME_PATTERN, name) is None or name in RESERVED_SITE_NAMES:
-        raise InvalidInputError(f"a site cannot be named {name!r}: small letters, digits and '-', at most 40")
+        raise InvalidInputError(
+            f"a site cannot be named {name!r}: use at most 40 lowercase letters, digits and '-'"
+        )
 
 
 def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, kit_folder: Path) -> Kit:
-    """Make the kit from the answer and the key that lies in ``request_folder``, or renew it.
+    """Build a kit from a signed request, or renew an existing kit's certificate and key.
 
-    A kit that is there keeps all but its certificate and key.
+    Args:
+        request_folder: Holds the request and its private key.
+        signed_file: The file that `sign_request` produced.
+        ca_fingerprint: The CA's expected fingerprint, received over a separate channel.
+        kit_folder: The kit to create or renew.
 
     Raises:
-        InvalidInputError: the answer is by another authority, or not to this request.
+        InvalidInputError: The file was signed by another CA, or for another request.
     """
     with _staging_folder(kit_folder / "startup") as scratch:
         staging = _run_nvflare(
@@ -242,7 +268,7 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
             _replace_credentials(packaged.folder, kit_folder)
         else:
             packaged.write_local_config()
-            # The folder that makes it a kit comes last: none is ever there with NVFlare's own permissions.
+            # Move `startup` last, so that a usable kit never exists with NVFlare's default permissions.
             for part in sorted(packaged.folder.iterdir(), key=lambda part: part.name == "startup"):
                 shutil.rmtree(kit_folder / part.name, ignore_errors=True)
                 part.replace(kit_folder / part.name)
@@ -252,7 +278,17 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
 
 
 def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit:
-    """Make or renew the kit of a participant on the authority's own machine. Raises InvalidInputError."""
+    """Request, sign and install a kit in one step, on the machine that holds the CA.
+
+    Args:
+        ca_folder: The CA's folder.
+        network: The network's name.
+        name: The participant's name, which determines its role.
+        kit_folder: The kit to create or renew.
+
+    Raises:
+        InvalidInputError: The name is invalid, or the folder holds no CA.
+    """
     requested = kit_folder / REQUEST_FOLDER
     signing_request = create_request(
         requested, network, name, _role_for_name(name, ca_folder), read_server_address(ca_folder)[1]
@@ -269,7 +305,7 @@ def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit
 
 @dataclass(frozen=True)
 class LocalFederation:
-    """All of a federation on one machine: its authority, and the kits by their holders' names."""
+    """A federation provisioned on one machine: its CA, and its kits by participant name."""
 
     ca_folder: CertificateAuthority
     kits: dict[str, Kit]
@@ -278,10 +314,17 @@ class LocalFederation:
 def provision_locally(
     folder: Path, network: str, host: str, port: int, sites: Sequence[str]
 ) -> LocalFederation:
-    """Make the kits of a server, of sites and of a node, each as its holder would.
+    """Create a CA and the kits of the server, the sites and the node, all on this machine.
+
+    Args:
+        folder: Receives the CA and one subfolder per kit.
+        network: The network's name.
+        host: The server's host name.
+        port: The server's port.
+        sites: The sites' names.
 
     Raises:
-        InvalidInputError: there is an authority already, or NVFlare does not take a name or the address.
+        InvalidInputError: The folder already has a CA, or NVFlare rejects a name or the address.
     """
     ca_folder = create_ca(folder / "authority", network, host, port)
     folder_names = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
@@ -293,16 +336,16 @@ def provision_locally(
 
 
 def admin_name(network: str) -> str:
-    """The node's name in its network's federation."""
+    """Return the certificate name of a network's node."""
     return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
 
 
 @contextmanager
 def _staging_folder(folder: Path) -> Iterator[Path]:
-    """A private folder that can take the place of ``folder`` in one step; else it is removed."""
+    """Yield a private sibling of `folder` that can be renamed into place, and remove it otherwise."""
     make_output_folder(folder.parent)
     staging = folder.with_name(f".{folder.name}.new").absolute()
-    # What a killed process left.
+    # Remove leftovers of a killed process.
     shutil.rmtree(staging, ignore_errors=True)
     staging.mkdir(mode=0o700)
     try:
@@ -312,12 +355,12 @@ def _staging_folder(folder: Path) -> Iterator[Path]:
 
 
 def _project_name(network: str) -> str:
-    """A network's name as NVFlare takes it."""
+    """Convert a network's name to a valid NVFlare project name."""
     return re.sub(r"[^a-z0-9]+", "_", network.lower()).strip("_")[:40]
 
 
 def _missing_ca_error(folder: Path) -> InvalidInputError:
-    return InvalidInputError(f"the network's authority is not in {folder}: bring it back, or set ca_folder")
+    return InvalidInputError(f"the network's CA is not in {folder}: restore it, or set ca_folder")
 
 
 def _format_fingerprint(fingerprint: str) -> str:
@@ -327,8 +370,10 @@ def _format_fingerprint(fingerprint: str) -> str:
 def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
     new, old = Kit.load(packaged), Kit.load(kit_folder)
     if new.role is not old.role:
-        raise InvalidInputError(f"{kit_folder} is the kit of a {old.role}, the answer is for a {new.role}")
-    # The key first: a process that starts in between finds a pair that does not match, and says so.
+        raise InvalidInputError(
+            f"{kit_folder} is the kit of a {old.role}, but the certificate is for a {new.role}"
+        )
+    # Replace the key first. A process that starts in between reports a mismatched pair.
     for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):
         temporary = target.with_name(f".{target.name}.new")
         shutil.copy2(source, temporary)
@@ -336,7 +381,7 @@ def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
 
 
 def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
-    """Run an ``nvflare`` command; what it says it made. Its record of what was signed goes to ``home``."""
+    """Run an `nvflare` command and return its JSON result. NVFlare's audit records go to `home`."""
     # PYTHONUSERBASE keeps Python's user site-packages from moving to `home` along with HOME.
     environment = os.environ | {"HOME": str(home.resolve()), "PYTHONUSERBASE": getuserbase()}
     try:
