@@ -14,7 +14,7 @@ from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 from tier_local.errors import InvalidInputError
 from tier_local.job import trainer
 from tier_local.job.exchange import Meta, encode_failure, load_site_file
-from tier_local.job.transfers import CellTransport
+from tier_local.nvflare_patches.file_transfer import CellTransport
 from tier_local.policy.enforcer import strip_error_details
 
 _CHUNK_TIMEOUT_SECONDS = 30.0

@@ -76,144 +76,147 @@ def _refused(channel: str, topics: Mapping[str, str]) -> Iterator[MessageRule]:
 
 MESSAGE_RULES: tuple[MessageRule, ...] = (
     MessageRule(
-        "task", "challenge", "asks the server to prove who it is", (_SITE_TO_SERVER, _NODE_TO_SERVER)
+        "task", "challenge", "asks the server to authenticate itself", (_SITE_TO_SERVER, _NODE_TO_SERVER)
     ),
-    MessageRule("task", "register", "signs in", (_SITE_TO_SERVER, _NODE_TO_SERVER)),
+    MessageRule("task", "register", "logs in", (_SITE_TO_SERVER, _NODE_TO_SERVER)),
     MessageRule(
-        "task", "heart_beat", "says that the site is there, and which jobs it runs", (_SITE_TO_SERVER,)
+        "task", "heart_beat", "reports that the site is alive, and its running jobs", (_SITE_TO_SERVER,)
     ),
     MessageRule(
-        "task", "report_job_failure", "says how the site's process of a job ended", (_SITE_TO_SERVER,)
+        "task", "report_job_failure", "reports how the site's job process exited", (_SITE_TO_SERVER,)
     ),
-    MessageRule("task", "quit", "signs out", (_SITE_TO_SERVER,)),
+    MessageRule("task", "quit", "logs out", (_SITE_TO_SERVER,)),
     MessageRule(
         ADMIN_CHANNEL, "scheduler.check_resource", "asks whether the site can take a job", (_SERVER_TO_SITE,)
     ),
-    MessageRule(ADMIN_CHANNEL, "scheduler.cancel_resource", "takes that back", (_SERVER_TO_SITE,)),
-    MessageRule(ADMIN_CHANNEL, "train.deploy", "brings a job", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "scheduler.cancel_resource", "cancels that reservation", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.deploy", "deploys a job", (_SERVER_TO_SITE,)),
     MessageRule(ADMIN_CHANNEL, "train.start_job", "starts a job", (_SERVER_TO_SITE,)),
-    MessageRule(ADMIN_CHANNEL, "train.abort", "ends a job", (_SERVER_TO_SITE,)),
+    MessageRule(ADMIN_CHANNEL, "train.abort", "aborts a job", (_SERVER_TO_SITE,)),
     MessageRule(ADMIN_CHANNEL, "train.check_status", "asks which jobs run", (_SERVER_TO_SITE,)),
     MessageRule(
-        ADMIN_CHANNEL, "train.notify_job_status", "says how far the site's own job is", (_OWN_JOB_TO_SITE,)
+        ADMIN_CHANNEL, "train.notify_job_status", "reports a job's status to its site", (_OWN_JOB_TO_SITE,)
     ),
     *_refused(
         ADMIN_CHANNEL,
         {
-            "sys.shell": "runs a command",
-            "sys.info": "tells of the machine",
-            "sys.report_env": "tells of the environment",
-            "sys.report_version": "tells the versions of what is installed",
-            "sys.configure_site_log": "changes what is logged",
-            "resource_manager.report_resources": "tells of the machine",
+            "sys.shell": "runs a shell command",
+            "sys.info": "reports the machine's resources",
+            "sys.report_env": "reports the environment",
+            "sys.report_version": "reports installed versions",
+            "sys.configure_site_log": "changes the logging configuration",
+            "resource_manager.report_resources": "reports the machine's resources",
             "comp_caller.call": "calls a method of a component",
-            "info.show_stats": "shows figures of a job",
-            "info.show_errors": "shows errors of a job",
-            "info.reset_errors": "forgets errors of a job",
-            "control.do_command": "ends tasks",
-            "train.abort_task": "ends a task",
-            "scheduler.allocate_resource": "reserves parts of the machine",
-            "train.configure_job_log": "changes what is logged",
+            "info.show_stats": "shows a job's statistics",
+            "info.show_errors": "shows a job's errors",
+            "info.reset_errors": "clears a job's errors",
+            "control.do_command": "aborts tasks",
+            "train.abort_task": "aborts a task",
+            "scheduler.allocate_resource": "allocates resources",
+            "train.configure_job_log": "changes the logging configuration",
             "train.delete_run": "deletes a job's folder",
-            "train.get_scopes": "tells the names of privacy rules",
-            "train.restart": "starts the site again",
+            "train.get_scopes": "lists privacy scopes",
+            "train.restart": "restarts the site",
             "train.set_job_id": "renames a job",
-            "train.shutdown": "ends the site",
-            "train.start": "starts a job in an old way",
+            "train.shutdown": "shuts down the site",
+            "train.start": "starts a job (legacy)",
         },
     ),
-    MessageRule("client_command", "abort", "ends the site's own job", (_SITE_TO_OWN_JOB,)),
+    MessageRule("client_command", "abort", "aborts the site's own job", (_SITE_TO_OWN_JOB,)),
     *_refused(
         "client_command",
         {
-            "abort_task": "ends a task",
-            "check_status": "asks how far a job is",
-            "configure_job_log": "changes what is logged",
-            "reset_errors": "forgets errors of a job",
-            "show_errors": "shows errors of a job",
-            "show_stats": "shows figures of a job",
-            "shutdown": "ends a job's process",
+            "abort_task": "aborts a task",
+            "check_status": "asks for a job's status",
+            "configure_job_log": "changes the logging configuration",
+            "reset_errors": "clears a job's errors",
+            "show_errors": "shows a job's errors",
+            "show_stats": "shows a job's statistics",
+            "shutdown": "shuts down a job's process",
         },
     ),
-    MessageRule("server_command", "get_task", "asks for work", (_SITE_JOB_TO_SERVER_JOB,)),
-    MessageRule("server_command", "submit_update", "brings an answer", (_SITE_JOB_TO_SERVER_JOB,)),
-    MessageRule("server_command", "abort", "ends a job", (_SERVER_TO_OWN_JOB,)),
+    MessageRule("server_command", "get_task", "asks for a task", (_SITE_JOB_TO_SERVER_JOB,)),
+    MessageRule("server_command", "submit_update", "submits a task's result", (_SITE_JOB_TO_SERVER_JOB,)),
+    MessageRule("server_command", "abort", "aborts a job", (_SERVER_TO_OWN_JOB,)),
     MessageRule(
-        "server_command", "handle_dead_job", "says that a site's process is dead", (_SERVER_TO_OWN_JOB,)
+        "server_command", "handle_dead_job", "reports that a site's job process died", (_SERVER_TO_OWN_JOB,)
     ),
     *_refused(
         "server_command",
         {
             "app_command": "calls a command of a job",
-            "aux_communicate": "is a message in an old way",
-            "aux_send": "is a message in an old way",
-            "configure_job_log": "changes what is logged",
-            "get_clients": "tells the sites' session tokens",
-            "get_errors": "shows errors of a job",
-            "get_run_info": "tells of a job",
-            "heartbeat": "says that the job's parent lives",
-            "reset_errors": "forgets errors of a job",
-            "server_state": "changes whether the server works",
-            "show_stats": "shows figures of a job",
-            "shutdown": "ends a job's process",
-            "update_run_status": "says that a job has ended",
+            "aux_communicate": "sends an auxiliary message (legacy)",
+            "aux_send": "sends an auxiliary message (legacy)",
+            "configure_job_log": "changes the logging configuration",
+            "get_clients": "returns the sites' session tokens",
+            "get_errors": "shows a job's errors",
+            "get_run_info": "returns information about a job",
+            "heartbeat": "reports that the job's parent process is alive",
+            "reset_errors": "clears a job's errors",
+            "server_state": "changes the server's state",
+            "show_stats": "shows a job's statistics",
+            "shutdown": "shuts down a job's process",
+            "update_run_status": "reports that a job has ended",
         },
     ),
     MessageRule(
         "server_parent_listener", "get_clients", "asks for the sites of the job", (_OWN_JOB_TO_SERVER,)
     ),
-    MessageRule("server_parent_listener", "heartbeat", "says that the job runs", (_OWN_JOB_TO_SERVER,)),
     MessageRule(
-        "server_parent_listener", "update_run_status", "says that the job ended", (_OWN_JOB_TO_SERVER,)
+        "server_parent_listener", "heartbeat", "reports that the job is alive", (_OWN_JOB_TO_SERVER,)
     ),
     MessageRule(
-        "aux_communication", "__sync_runner__", "asks whether the job has begun", (_SITE_JOB_TO_SERVER_JOB,)
+        "server_parent_listener", "update_run_status", "reports that the job has ended", (_OWN_JOB_TO_SERVER,)
     ),
     MessageRule(
-        "aux_communication", "__job_heartbeat__", "says that the site's job lives", (_SITE_JOB_TO_SERVER_JOB,)
+        "aux_communication", "__sync_runner__", "asks whether the job has started", (_SITE_JOB_TO_SERVER_JOB,)
+    ),
+    MessageRule(
+        "aux_communication",
+        "__job_heartbeat__",
+        "reports that the site's job is alive",
+        (_SITE_JOB_TO_SERVER_JOB,),
     ),
     MessageRule(
         "aux_communication",
         "__task_check__",
-        "asks whether an answer is still wanted",
+        "asks whether a result is still needed",
         (_SITE_JOB_TO_SERVER_JOB,),
     ),
-    MessageRule("aux_communication", "__end_run__", "says that the job is over", (_SERVER_JOB_TO_SITE_JOB,)),
-    MessageRule("aux_communication", "ObjectStreamer.Request", "brings a job's files", (_NODE_TO_SERVER,)),
-    MessageRule("aux_communication", "ObjectStreamer.Abort", "takes them back", (_NODE_TO_SERVER,)),
     MessageRule(
-        "aux_communication", "RM.RELIABLE_REQUEST", "carries another message, and is sent until it comes"
+        "aux_communication", "__end_run__", "announces the end of the job", (_SERVER_JOB_TO_SITE_JOB,)
     ),
-    MessageRule("aux_communication", "RM.RELIABLE_REPLY", "carries the answer to it"),
-    MessageRule("aux_communication", "__abort_task__", "ends a task"),
-    MessageRule("aux_communication", "__app_metrics__", "carries figures"),
-    MessageRule("aux_communication", "__aux_command__", "is a command of a job"),
-    MessageRule("aux_communication", "__do_task__", "gives work that was not asked for"),
-    MessageRule("aux_communication", "__msg_root_deleted__", "forgets a message"),
-    MessageRule("aux_communication", "__stop_cellnet__", "ends all connections"),
-    MessageRule("aux_communication", "fed.event", "causes events in other processes"),
+    MessageRule("aux_communication", "ObjectStreamer.Request", "uploads a job's files", (_NODE_TO_SERVER,)),
+    MessageRule("aux_communication", "ObjectStreamer.Abort", "cancels that upload", (_NODE_TO_SERVER,)),
+    MessageRule("aux_communication", "RM.RELIABLE_REQUEST", "wraps another message, with retries"),
+    MessageRule("aux_communication", "RM.RELIABLE_REPLY", "wraps the reply to such a message"),
+    MessageRule("aux_communication", "__abort_task__", "aborts a task"),
+    MessageRule("aux_communication", "__app_metrics__", "sends metrics"),
+    MessageRule("aux_communication", "__aux_command__", "sends a command to a job"),
+    MessageRule("aux_communication", "__do_task__", "pushes a task"),
+    MessageRule("aux_communication", "__msg_root_deleted__", "deletes a message's state"),
+    MessageRule("aux_communication", "__stop_cellnet__", "closes all connections"),
+    MessageRule("aux_communication", "fed.event", "fires events in other processes"),
     MessageRule(
         "download_service__",
         "download_service__download",
-        "asks for a piece of a file that the other offers",
+        "requests a chunk of a published file",
         (_SITE_JOB_TO_SERVER_JOB, _SERVER_JOB_TO_SITE_JOB, _NODE_TO_SERVER),
     ),
-    MessageRule("download_service__", "download_service__source_failure", "says that a file will not come"),
-    MessageRule("hci_channel", "command", "is a command of the node's", (_NODE_TO_SERVER,)),
+    MessageRule("download_service__", "download_service__source_failure", "reports that a download failed"),
+    MessageRule("hci_channel", "command", "sends an admin command from the node", (_NODE_TO_SERVER,)),
     MessageRule("hci_channel", "SESSION_EXPIRED", "ends the node's session", ((Party.SERVER, Party.NODE),)),
-    MessageRule(
-        STREAM, STREAM_DATA, "carries a piece of another message, which is judged as itself", _STREAMS
-    ),
-    MessageRule(STREAM, STREAM_ACK, "says how much of a message has come", _STREAMS),
-    MessageRule(STREAM, STREAM_ERROR, "says that a message cannot be taken", _UNDELIVERED),
-    MessageRule("cellnet.channel", "bye", "ends the sender's own connection", _NEIGHBOURS),
-    MessageRule("cellnet.channel", "bulk", "is many messages in one"),
-    MessageRule("_net_manager", "*", "looks into the connections of others, and ends them"),
+    MessageRule(STREAM, STREAM_DATA, "carries a chunk of another message, whose own rule applies", _STREAMS),
+    MessageRule(STREAM, STREAM_ACK, "acknowledges received chunks", _STREAMS),
+    MessageRule(STREAM, STREAM_ERROR, "reports a stream error", _UNDELIVERED),
+    MessageRule("cellnet.channel", "bye", "closes the sender's own connection", _NEIGHBOURS),
+    MessageRule("cellnet.channel", "bulk", "bundles several messages"),
+    MessageRule("_net_manager", "*", "inspects and closes other cells' connections"),
     MessageRule("credential_manager", "*", "exchanges keys between cells without the server"),
-    MessageRule("client_sub_worker_command", "*", "steers further processes of a site's job"),
-    MessageRule("multi_process_executor", "*", "steers further processes of a site's job"),
-    MessageRule("simulator_runner", "*", "steers a simulation"),
-    MessageRule("edge_request", "*", "comes from devices behind a site"),
+    MessageRule("client_sub_worker_command", "*", "controls a site job's subprocesses"),
+    MessageRule("multi_process_executor", "*", "controls a site job's subprocesses"),
+    MessageRule("simulator_runner", "*", "controls a simulation"),
+    MessageRule("edge_request", "*", "relays requests from edge devices"),
 )
 
 _ROUTES = {(rule.channel, rule.topic): frozenset(rule.routes) for rule in MESSAGE_RULES}
@@ -251,13 +254,13 @@ def _row(rule: MessageRule) -> str:
 _INTRODUCTION = """\
 # Messages inside a network
 
-Every message of NVFlare's that a process of a [federation](inner.md) could answer, what it does, and who may
-send it to whom. What is not here is refused. `*` is every topic of a channel. Written by `make tables` from
-`tier_local/nvflare_patches/message_rules.py`; `tier_local/nvflare_patches/message_filter.py` applies it.
+This page lists every NVFlare message that a process of a [federation](inner.md) can handle, and who may
+send it to whom. Anything not listed is refused. `*` stands for all topics of a channel. `make tables`
+generates it from `tier_local/nvflare_patches/message_rules.py`, and `message_filter.py` enforces it.
 
-A site's process and its processes of jobs take messages of their own server only, and of each other. A site
-speaks for itself, by the certificate of its connection, whatever a message says of its sender. Nothing goes
-from site to site.
+A site and its job processes accept messages only from their own server and from each other. The sender is
+identified by the certificate of its connection, whatever the message's headers claim. Sites cannot send
+messages to each other.
 
 | channel | topic | what it does | who may send it to whom |
 |---|---|---|---|

@@ -20,7 +20,7 @@ from deploy.demo.ports import free_ports
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
-from tier_local.job.transfers import CHUNK_BYTES, CellTransport, _ChunkProducer
+from tier_local.nvflare_patches.file_transfer import CHUNK_BYTES, CellTransport, _ChunkProducer
 from tier_local.nvflare_patches.payload_checks import disable_array_downloads
 
 REQUEST_SECONDS = 1.0
@@ -71,7 +71,7 @@ def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
 
 
 def publish(transport: Any, data: bytes, folder: Path) -> FileReference:
-    file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # the wire's
+    file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # owned by the transport
     file.write(data)
     offered = transport.publish(file)
     assert isinstance(offered, FileReference)
@@ -81,7 +81,7 @@ def publish(transport: Any, data: bytes, folder: Path) -> FileReference:
 @pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7])
 def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
     data = bytes(range(251)) * (size_bytes // 251 + 1)
-    offered = offer(ends.holder, data[:size_bytes], tmp_path)
+    offered = publish(ends.holder, data[:size_bytes], tmp_path)
     for _ in range(2):
         into = BytesIO()
         ends.other.fetch(offered, into, size_bytes)
@@ -91,7 +91,7 @@ def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: 
 
 @pytest.mark.parametrize("size_bytes", [CHUNK_BYTES - 1, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 2])
 def test_a_file_of_another_size_is_refused(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
-    offered = offer(ends.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
+    offered = publish(ends.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
     with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(offered, BytesIO(), size_bytes)
 
@@ -156,7 +156,7 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
 
 
 def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) -> None:
-    offered = offer(ends.holder, b"x", tmp_path)
+    offered = publish(ends.holder, b"x", tmp_path)
     ends.holder.close()
     with pytest.raises(JobFailedError, match="did not come"):
         ends.other.fetch(offered, BytesIO(), 1)
