@@ -278,7 +278,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     """Refused by a rule, refused without a policy, and permitted again under what the network approved."""
     federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
-    said = "site hospital-2: policy rule min_records: there are fewer records than the policy demands"
+    said = "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
     assert (refused.returncode, refused.stderr) == (3, f"tier_local: {said}\n")
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
     assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
@@ -377,9 +377,9 @@ def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path
 def test_a_kit_is_served_once(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
     assert get_running_pid(kit) == federation.processes["hospital-1"].pid
-    with pytest.raises(AlreadyRunningError, match="runs already, as process"):
+    with pytest.raises(AlreadyRunningError, match="already running"):
         serve(kit)
-    with pytest.raises(InvalidInputError, match="only a server and a site are started"):
+    with pytest.raises(InvalidInputError, match="role admin"):
         serve(federation.admin)
 
 

@@ -130,7 +130,7 @@ def test_a_file_without_a_usable_record_is_refused(
     refused = collegium(tmp_path, *check, *cache)
     assert refused.returncode == 2
     assert "no record is usable" in refused.stderr
-    assert "1 not: label: not one of the task's labels (line 2)" in refused.stderr
+    assert "1 rejected: label: not one of the task's labels (line 2)" in refused.stderr
     assert "Smith" not in refused.stderr + refused.stdout
 
     # What genesis refuses, in the same words.
@@ -138,4 +138,4 @@ def test_a_file_without_a_usable_record_is_refused(
     for command in (check, ("task", "init-adapter", "--draft", "draft.json", "--out", "task")):
         refused = collegium(tmp_path, *command, *cache)
         assert refused.returncode == 2
-        assert "records may have 513 tokens, and the base model reads 512" in refused.stderr
+        assert "513 tokens, but the base model's context length is 512" in refused.stderr

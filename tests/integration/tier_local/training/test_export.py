@@ -115,8 +115,8 @@ def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
 
 def test_what_cannot_be_is_said_with_a_way_out(model: Path, tmp_path: Path) -> None:
     full = Trained(FULL, model)
-    with pytest.raises(InvalidInputError, match="take --merged"):
+    with pytest.raises(InvalidInputError, match="use --merged"):
         export_adapter(full.spec, full.tensors, model, BaseModelName("x"), None, tmp_path)
     prompt = Trained(BEFORE_RECORDS[0], model)
-    with pytest.raises(InvalidInputError, match="leave out --merged"):
+    with pytest.raises(InvalidInputError, match="omit --merged"):
         export_merged(prompt.spec, prompt.tensors, model, None, tmp_path)

@@ -34,7 +34,7 @@ def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
     failure = decode_failure(ask(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None
-    assert "the task's manifest is not that of its adapter" in failure[1]
+    assert "manifest does not match" in failure[1]
 
 
 def test_a_hospital_works_with_the_parent_that_its_log_names(

@@ -118,7 +118,7 @@ def test_a_models_files_are_its_own(tmp_path: Path) -> None:
         (tmp_path / "snapshots" / "made" / name).symlink_to(file)
     # So does a hub's own cache hold a model.
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "snapshots" / "made")
-    with pytest.raises(InvalidInputError, match="is a link out of the folder"):
+    with pytest.raises(InvalidInputError, match="symlink"):
         model_cache.add(
             SOURCE, tmp_path / "cache", (tmp_path / "snapshots").rename(tmp_path / "mine") / "made"
         )

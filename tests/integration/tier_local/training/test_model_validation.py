@@ -80,12 +80,12 @@ def with_half_a_template(folder: Path) -> None:
     [
         (cut_off, "transformers cannot use the model"),
         (pointed_to, "git lfs pull"),
-        (of_another_size, "has not the shape"),
-        (an_adapter, "has an adapter and no model"),
-        (quantised, "stored as fp8, .* take its version in bfloat16"),
-        (with_another_tokenizer, "do not belong together"),
-        (with_no_numbers, "are no numbers"),
-        (with_half_a_template, "is no template"),
+        (of_another_size, "the shape of"),
+        (an_adapter, "merge_and_unload"),
+        (quantised, "fp8.*bfloat16"),
+        (with_another_tokenizer, "tokenizer does not match"),
+        (with_no_numbers, "NaN"),
+        (with_half_a_template, "template is invalid"),
     ],
 )
 def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None], reason: str) -> None:
@@ -138,5 +138,5 @@ def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
     assert learnt[0] == learnt[1]
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
-    with pytest.raises(InvalidInputError, match="the base model reads 64"):
+    with pytest.raises(InvalidInputError, match="context length is 64"):
         commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")

@@ -49,14 +49,14 @@ def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     ("content", "reason"),
     [
         ("{", "not JSON"),
-        ("[]", "base_model: an object with a source is needed"),
+        ("[]", "base_model: expected"),
         (
             json.dumps(draft(initial_adapter_digest=ZERO_DIGEST)),
-            "initial_adapter_digest: init-adapter finds this out",
+            "initial_adapter_digest: remove",
         ),
         (
             json.dumps(draft(base_model={"source": {}, "digest": ZERO_DIGEST})),
-            "digest: init-adapter finds this out",
+            "digest: remove",
         ),
         (json.dumps(draft()), "folder:absent is not in"),
         (json.dumps(draft(aggregation="median")), "aggregation"),

@@ -133,7 +133,7 @@ def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
 def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([asked("Why?")] * 20))
-    with pytest.raises(InvalidInputError, match="belongs before what differs"):
+    with pytest.raises(InvalidInputError, match="near-duplicates"):
         write_split(check(raw, CHAT, tokenizer_of()), tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
@@ -157,7 +157,7 @@ def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
     checker = DataChecker(CHAT, tokenizer_of())
     shown = checker.preview_row(file, layout, 1)
     assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
-    with pytest.raises(InvalidInputError, match="line 2 is not usable: messages: one is empty"):
+    with pytest.raises(InvalidInputError, match="line 2 is not usable: messages: a message is empty"):
         checker.preview_row(file, layout, 2)
     with pytest.raises(InvalidInputError, match="no record at line 3"):
         checker.preview_row(file, layout, 3)

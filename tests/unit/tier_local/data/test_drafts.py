@@ -79,7 +79,7 @@ def test_rare_spellings_of_a_label_are_no_labels_and_common_ones_are(tmp_path: P
     spec = drafted(tmp_path, [{"text": f"{number}?", "label": each} for number, each in enumerate(answers)])
     assert isinstance(spec.data, ChoicesData)
     assert spec.data.labels == ("Aa", "aa", "yes")
-    assert "differ only in capitals" in (tmp_path / "task.toml").read_text()
+    assert "differ only in case" in (tmp_path / "task.toml").read_text()
 
 
 def test_long_answers_are_conversations_in_strata(tmp_path: Path) -> None:
@@ -129,12 +129,10 @@ def test_records_that_nobody_can_use_make_no_draft(tmp_path: Path) -> None:
 
 def test_why_no_record_can_be_used_is_said(tmp_path: Path) -> None:
     row = {"question": "Smith?", "options": ["a", "b"], "answer": "C"}
-    with pytest.raises(InvalidInputError, match="mostly: answer: none of the options"):
+    with pytest.raises(InvalidInputError, match="reason: completion: matches none"):
         drafted(tmp_path, [row])
     called = {"messages": [{"role": "user", "content": "x"}, {"role": "tool", "content": "Smith"}]}
-    with pytest.raises(
-        InvalidInputError, match="no record of the files can be learnt from; mostly: "
-    ) as refusal:
+    with pytest.raises(InvalidInputError, match="usable for training.*reason: ") as refusal:
         drafted(tmp_path, [called])
     assert "Smith" not in str(refusal.value)
 

@@ -140,7 +140,7 @@ def test_what_an_answer_is_all_answers_of_the_file_show(
 
 def test_numbers_that_could_count_from_0_or_from_1_are_refused(tmp_path: Path) -> None:
     row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
-    with pytest.raises(InvalidInputError, match="whether the first option is 0 or 1"):
+    with pytest.raises(InvalidInputError, match="0 or 1"):
         line(tmp_path, row, CHAT)
 
 
@@ -187,28 +187,28 @@ def test_columns_of_which_nothing_is_learnt_are_named(tmp_path: Path) -> None:
 def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> None:
     asked = {"messages": [BRIEF[0] | {"role": "developer"}, SAID[0], {"role": "assistant", "content": "yes"}]}
     assert line(tmp_path, asked, WORDS) == {"text": "Why?", "label": "yes"}
-    with pytest.raises(InvalidRecordError, match="one for all"):
+    with pytest.raises(InvalidRecordError, match="system prompt"):
         line(tmp_path, asked, LETTERS)
-    with pytest.raises(InvalidRecordError, match="one question"):
+    with pytest.raises(InvalidRecordError, match="exactly one user"):
         line(tmp_path, {"messages": SAID * 2}, WORDS)
 
 
 @pytest.mark.parametrize(
     ("row", "reason"),
     [
-        ({"question": "Smith", "answer": None}, "answer: empty"),
+        ({"question": "Smith", "answer": None}, "completion: empty"),
         ({"question": " ", "answer": "Smith"}, "prompt: empty"),
         ({"question": {"name": "Smith"}, "answer": "x"}, "neither text nor a number"),
         ({"question": "Smith", "answer": "C", "options": ["a", "b"]}, "none of the options"),
         ({"question": "Smith", "answer": "3", "options": ["a", "b"]}, "none of the options"),
         ({"question": "Smith", "answer": "A", "options": "Smith"}, "options: no list"),
         ({"question": "Smith", "answer": "C", "options": {"A": "a", "C": "c"}}, "a letter is missing"),
-        ({"question": "Smith\ud800", "answer": "x"}, "no characters"),
-        ({"messages": ["Smith"]}, "no list of turns"),
+        ({"question": "Smith\ud800", "answer": "x"}, "Unicode"),
+        ({"messages": ["Smith"]}, "not a list"),
         ({"messages": [{"role": "system", "content": ""}]}, "messages: empty"),
-        ({"messages": "[{'role': 'user'} {'role': 'Smith'}]"}, "in a table it must be JSON"),
+        ({"messages": "[{'role': 'user'} {'role': 'Smith'}]"}, "must contain JSON"),
         ({"question": "Smith", "answer": "A", "options": "['a' 'b']"}, "options: no list"),
-        ({"instruction": "x", "output": "y", "history": ["Smith"]}, "no pairs"),
+        ({"instruction": "x", "output": "y", "history": ["Smith"]}, "pairs"),
     ],
 )
 def test_what_is_no_question_and_answer_is_refused_and_not_quoted(
@@ -246,11 +246,11 @@ def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
         (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
         file = RowFile.detect(tmp_path / "records")
         layout = Layout.detect(file, {})
-        assert str(layout).startswith("several forms")
+        assert str(layout).startswith("mixed formats")
         for row in written:
             assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": SAID}
         # What stands beside an answer elsewhere is no answer where that is missing.
-        with pytest.raises(InvalidRecordError, match="answer: empty"):
+        with pytest.raises(InvalidRecordError, match="completion: empty"):
             layout.parse_row({"question": "Why?", "label": "why"})
 
 
@@ -262,13 +262,13 @@ def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None
     "row", [{"data": [{"text": "Smith"}]}, {"text": {"0": "Smith"}, "label": {"0": "x"}}]
 )
 def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> None:
-    with pytest.raises(InvalidInputError, match="an array of records is needed") as refusal:
+    with pytest.raises(InvalidInputError, match="one JSON object") as refusal:
         line(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
 
 def test_why_a_table_has_no_record_is_said(tmp_path: Path) -> None:
-    for text, reason in (("a,b\n1,2,Smith\n", "not as many fields"), ("a,b\n", "no more than the names")):
+    for text, reason in (("a,b\n1,2,Smith\n", "number of fields"), ("a,b\n", "only a header")):
         (tmp_path / "records").write_text(text)
         with pytest.raises(InvalidInputError, match=reason):
             Layout.detect(RowFile.detect(tmp_path / "records"), {})
@@ -288,5 +288,5 @@ def test_columns_that_are_not_known_must_be_said(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="no column 'Frage'"):
         line(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
     for option in ("prompt", "diagnosis=a", "prompt="):
-        with pytest.raises(InvalidInputError, match="WHAT=NAME is needed"):
+        with pytest.raises(InvalidInputError, match="ROLE=NAME"):
             parse_column_options([option])

@@ -433,7 +433,7 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     with pytest.raises(PolicyRefusalError) as caught:
         enforcer.begin_work(24)
     said = enforcer.redact_error(caught.value)
-    assert str(said) == "policy rule min_records: there are fewer records than the policy demands"
+    assert str(said) == f"policy rule min_records: {Rule.MIN_RECORDS.public_message}"
     assert "24" in (hospital.state / "site.log").read_text()
     assert "24" not in str(said)
     (departure,) = (row.entry for row in rows(hospital))

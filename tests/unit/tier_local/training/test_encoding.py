@@ -79,7 +79,7 @@ def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
 def test_answers_that_nothing_would_end_are_refused() -> None:
     endless = tokenizer_of(None)
     endless.eos_token = None
-    with pytest.raises(InvalidInputError, match="name one as eos_token"):
+    with pytest.raises(InvalidInputError, match="eos_token"):
         encoded(endless, talk("Why?", "So."), template="plain")
 
 
@@ -111,7 +111,7 @@ def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> No
 
 def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
     tokenizer = tokenizer_of(CHATML.replace("message.content", "message.content[0].text"))
-    with pytest.raises(InvalidInputError, match="leaves out texts"):
+    with pytest.raises(InvalidInputError, match="drops message content"):
         Encoder(tokenizer, ChatData(kind="chat", max_tokens=100))
 
 
@@ -149,9 +149,9 @@ def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_
 
 
 def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
-    with pytest.raises(InvalidInputError, match='"template": "plain"'):
+    with pytest.raises(InvalidInputError, match="data.template"):
         encoded(tokenizer_of(ANSWER_FIRST), talk("a", "b"))
-    with pytest.raises(InvalidInputError, match='"template": "plain"'):
+    with pytest.raises(InvalidInputError, match="data.template"):
         Encoder(tokenizer_of(None), ChatData(kind="chat", max_tokens=9))
 
 
@@ -237,7 +237,7 @@ def test_a_label_ends_where_another_one_goes_on() -> None:
     assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
     endless = tokenizer_of("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
     endless.eos_token = None
-    with pytest.raises(InvalidInputError, match="begins another one"):
+    with pytest.raises(InvalidInputError, match="prefix of another"):
         Encoder(endless, choices(shown={"a": "1", "b": "12"}))
 
 

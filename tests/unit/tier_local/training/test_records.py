@@ -72,10 +72,10 @@ def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason:
     ("line", "reason"),
     [
         (talk("user"), "at least 2"),
-        (talk("user", "user"), "take turns"),
-        (talk("system", "assistant"), "take turns"),
-        (talk("user", "assistant", "user"), "take turns"),
-        (talk("user", "assistant", content=" "), "one is empty"),
+        (talk("user", "user"), "alternate"),
+        (talk("system", "assistant"), "alternate"),
+        (talk("user", "assistant", "user"), "alternate"),
+        (talk("user", "assistant", content=" "), "message is empty"),
         (talk("user", "doctor"), "messages/role"),
         (talk("user", "assistant"), "stratum: not one of"),
         (talk("user", "assistant", stratum=PATIENT), "stratum: not one of"),
@@ -96,7 +96,7 @@ def test_a_file_that_is_not_utf8_is_refused(tmp_path: Path) -> None:
 
 
 def test_an_empty_or_missing_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInputError, match="holds no record"):
+    with pytest.raises(InvalidInputError, match="contains no record"):
         read_records(write(tmp_path, "", ""), CHOICES)
     with pytest.raises(InvalidInputError, match="cannot read the records"):
         read_records(tmp_path / "absent.jsonl", CHOICES)
