@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.paths import ROOT
+from tests.support.paths import REPOSITORY
 from tier_local.nvflare_patches.version import (
     SUPPORTED_NVFLARE_VERSION,
     UnsupportedNvflareError,
@@ -18,7 +18,7 @@ from tier_local.nvflare_patches.version import (
 
 @pytest.mark.parametrize("file", ["pyproject.toml", "constraints.txt"])
 def test_the_supported_version_equals_every_pin(file: str) -> None:
-    pins = re.findall(r"\bnvflare\s*([=<>~!]=?[\w.]+)", (ROOT / file).read_text())
+    pins = re.findall(r"\bnvflare\s*([=<>~!]=?[\w.]+)", (REPOSITORY / file).read_text())
     assert set(pins) == {f"=={SUPPORTED_NVFLARE_VERSION}"}
 
 
@@ -44,7 +44,7 @@ def test_every_patched_process_refuses_another_version(entry_point: str, tmp_pat
     done = subprocess.run(
         [sys.executable, "-m", f"tier_local.nvflare_patches.{entry_point}"],
         cwd=tmp_path,
-        env={"PYTHONPATH": str(ROOT)},
+        env={"PYTHONPATH": str(REPOSITORY)},
         capture_output=True,
         text=True,
         timeout=60,
@@ -61,6 +61,6 @@ def test_every_patched_process_refuses_another_version(entry_point: str, tmp_pat
 def test_only_the_patches_import_nvflare_internals() -> None:
     internal = re.compile(r"^\s*(from|import) nvflare\.(private|fuel\.(?!flare_api))", re.MULTILINE)
     folders = {
-        file.parent for file in (ROOT / "tier_local").rglob("*.py") if internal.search(file.read_text())
+        file.parent for file in (REPOSITORY / "tier_local").rglob("*.py") if internal.search(file.read_text())
     }
-    assert folders == {ROOT / "tier_local" / "nvflare_patches"}
+    assert folders == {REPOSITORY / "tier_local" / "nvflare_patches"}
