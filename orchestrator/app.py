@@ -9,9 +9,10 @@ from anyio.to_thread import current_default_thread_limiter
 from fastapi import APIRouter, FastAPI, Response
 from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
-from starlette.types import Lifespan, Receive, Scope, Send
+from starlette.types import Lifespan
 
 from contracts.protocol.deployment import Deployment
+from orchestrator import dashboard
 from orchestrator.artifacts import routes as artifact_router
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.ports import ArtifactStore
@@ -63,12 +64,10 @@ from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
 from orchestrator.web import description, problems
 from orchestrator.web.access.concurrency_limiter import THREADS
-from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.headers import HeadersMiddleware
 from orchestrator.web.heads import HeadLimitMiddleware
-from orchestrator.web.response_cache import ResponseCache
 from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=AuthenticatedRoute)
@@ -122,7 +121,7 @@ def create_app(
     """
     outlet = outlet or WebhookOutlet()
     services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
-    audit_log, throttle = services[AuditService], services[Throttle]
+    audit_log = services[AuditService]
     # The API's description is served behind a token; the interactive pages would load foreign scripts.
     app = FastAPI(openapi_url=None, lifespan=_running(audit_log))
     app.state.services = services
@@ -130,11 +129,9 @@ def create_app(
     app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
     problems.install(app)
     app.openapi = cache(describe_app)  # type: ignore[method-assign]
-    for router in (*_ROUTERS, _own_router):
+    for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
         # Not ``include_router``: it would describe every route a second time, in the first requests.
         app.router.routes.extend(router.routes)
-    _add_dashboard_on_demand(app)
-    app.add_middleware(ResponseCache, database=database, clock=clock, throttle=throttle)
     app.add_middleware(DeadlineMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(HeadLimitMiddleware)
@@ -162,20 +159,6 @@ def create_app_from_environment() -> FastAPI:
     if provider is not None:
         trace_requests(app, provider)
     return app
-
-
-def _add_dashboard_on_demand(app: FastAPI) -> None:
-    """At the first request that is not for the API: loading the pages is a seventh of the time to start."""
-    not_found = app.router.default
-
-    async def add_and_look_again(scope: Scope, receive: Receive, send: Send) -> None:
-        from orchestrator.dashboard import ROUTERS
-
-        app.router.routes.extend(route for router in ROUTERS for route in router.routes)
-        app.router.default = not_found
-        await app.router(scope, receive, send)
-
-    app.router.default = add_and_look_again
 
 
 def _running(audit_log: AuditService) -> Lifespan[FastAPI]:

@@ -51,10 +51,6 @@ class AuditedDatabase:
         """A unit that sees one consistent state and changes nothing."""
         return self.database.read()
 
-    def version(self) -> int | None:
-        """A number that changes whenever anything is written; None when that cannot be told at once."""
-        return self.database.version()
-
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed at the end of its block, its row with it, or undone by an error."""

@@ -4,13 +4,12 @@ What was written in a unit becomes visible all at once when its ``with`` block e
 at all otherwise.
 """
 
-import sqlite3
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
-from sqlalchemy import ColumnElement, CursorResult, Engine, PoolProxiedConnection, Select, event, func, select
-from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError, SQLAlchemyError
+from sqlalchemy import ColumnElement, CursorResult, Engine, Select, event, func, select
+from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
@@ -126,12 +125,6 @@ class Database(Protocol):
     def write(self) -> AbstractContextManager[UnitOfWork]:
         """A unit that is committed at the end of its block, or undone by an error."""
 
-    def version(self) -> int | None:
-        """A number that changes whenever anything is written; None when that cannot be told at once.
-
-        It is asked for on the event loop: it must not wait.
-        """
-
 
 class SqlDatabase:
     """``Database`` over a database that SQLAlchemy knows."""
@@ -139,7 +132,6 @@ class SqlDatabase:
     def __init__(self, engine: Engine) -> None:
         self._reading = engine
         self._writing = writing(engine)
-        self._watching: PoolProxiedConnection | None = None
         self._turn = Turn()
 
     @contextmanager
@@ -154,27 +146,8 @@ class SqlDatabase:
         with _translated(), self._turn, _WritingUnit(self._writing) as unit, unit.begin():
             yield unit
 
-    def version(self) -> int | None:
-        """A number that changes with every commit to a SQLite file; None elsewhere.
-
-        SQLite counts the commits of other connections, in any process; this one writes nothing.
-        """
-        if self._reading.dialect.name != "sqlite":
-            return None
-        try:
-            if self._watching is None:
-                self._watching = self._reading.raw_connection()
-            cursor = self._watching.cursor()
-            cursor.execute("PRAGMA data_version")
-            version: int = cursor.fetchall()[0][0]
-        except (sqlite3.Error, SQLAlchemyError):
-            return None
-        return version
-
     def close(self) -> None:
         """Close all connections."""
-        if self._watching is not None:
-            self._watching.close()
         self._reading.dispose()
 
 

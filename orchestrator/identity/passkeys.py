@@ -186,7 +186,7 @@ class PasskeyService:
     @cached_property
     def _key(self) -> str:
         # Another than the nodes': neither's challenge passes for the other's.
-        return f"passkey:{challenge_key(self.records)}"
+        return f"passkey:{challenge_key(self.database)}"
 
 
 def _as_address(person: int) -> str:

@@ -177,10 +177,6 @@ class LeasedDatabase:
             self.lease.require(unit)
             yield unit
 
-    def version(self) -> int | None:
-        """A number that changes whenever anything is written; None when that cannot be told at once."""
-        return self.database.version()
-
 
 class _Checked:
     """Stands in for a port, and runs a check before each call of some of its methods."""

@@ -77,9 +77,6 @@ class MortalRecords:
     def read(self) -> Any:
         return self.database.read()
 
-    def version(self) -> int | None:
-        return self.database.version()
-
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         with self.database.write() as unit:
