@@ -41,16 +41,16 @@ from orchestrator.governance.enrolment import routes as enrolment
 from orchestrator.governance.members import routes as nodes
 from orchestrator.governance.members import status_routes as declarations
 from orchestrator.governance.members import withdrawal_routes as withdrawals
-from orchestrator.identity import people_routes as people
 from orchestrator.identity import session_routes as sessions
 from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
+from orchestrator.identity import user_routes as people
 from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
 from orchestrator.monitoring import health, metrics
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.metrics import HubCollector, Metrics
-from orchestrator.monitoring.observation import ObservationMiddleware
+from orchestrator.monitoring.request_metrics import ObservationMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance import routes as papers
@@ -62,12 +62,12 @@ from orchestrator.rounds.comments import routes as comments
 from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
-from orchestrator.web import description, problems
+from orchestrator.web import openapi, problems
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.deadlines import DeadlineMiddleware
+from orchestrator.web.header_limits import HeadLimitMiddleware
 from orchestrator.web.headers import HeadersMiddleware
-from orchestrator.web.heads import HeadLimitMiddleware
+from orchestrator.web.timeouts import DeadlineMiddleware
 from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=AuthenticatedRoute)
@@ -174,7 +174,7 @@ def _running(audit_log: AuditService) -> Lifespan[FastAPI]:
 
 def describe_app() -> dict[str, Any]:
     """The description of the API (OpenAPI), as every such application gives it."""
-    return description.describe([route for router in _ROUTERS for route in router.routes])
+    return openapi.describe([route for router in _ROUTERS for route in router.routes])
 
 
 @cache

@@ -25,9 +25,9 @@ from orchestrator.governance.members.policies import PolicyService
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.node_sign_in import NodeSignInService
-from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
+from orchestrator.identity.users import PeopleService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions

@@ -43,8 +43,8 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
-from orchestrator.hardening import weaknesses
 from orchestrator.identity.tokens import TokenService
+from orchestrator.production_checks import weaknesses
 from orchestrator.rounds.flower.command import CONNECTION, run_flwr
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings

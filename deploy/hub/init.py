@@ -19,7 +19,7 @@ from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_
 from deploy.system import lock_setup_folder
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.server import require_no_restore, trust_ca_file
-from orchestrator.hardening import weaknesses
+from orchestrator.production_checks import weaknesses
 from orchestrator.settings import Settings, settings_of
 
 _PROMPTS = {

@@ -45,7 +45,7 @@ from orchestrator.identity.tables import (
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings, settings_of
-from orchestrator.web.access.attempts import attempt_here
+from orchestrator.web.access.audit_context import attempt_here
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 

@@ -32,7 +32,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revision_of
 from orchestrator.settings import Settings
-from orchestrator.web.access.attempts import attempt_here, attempting
+from orchestrator.web.access.audit_context import attempt_here, attempting
 
 Progress = Iterator[str]
 """A line for each thing that was made, as soon as it is there."""

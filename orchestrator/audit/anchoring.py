@@ -19,7 +19,7 @@ from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.web.access.attempts import NO_ROLE
+from orchestrator.web.access.audit_context import NO_ROLE
 
 _EARLY_PARTS = 4
 _STRANGERS_WAIT_S = 24 * 3600

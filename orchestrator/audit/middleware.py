@@ -20,10 +20,10 @@ from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.common.correlation import correlation_id
 from orchestrator.web.access.addresses import network_of
-from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import Attempt, Deed, attempting
 from orchestrator.web.authorization import operation_of
-from orchestrator.web.limits import BODY_LIMIT_BYTES
-from orchestrator.web.waiting import has_waited_in_vain
+from orchestrator.web.body_limits import BODY_LIMIT_BYTES
+from orchestrator.web.queueing import has_waited_in_vain
 
 _READING = ("GET", "HEAD", "OPTIONS")
 _SIGN_IN_PREFIX = "/login"

@@ -15,7 +15,7 @@ from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import page_of_log
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import WithoutNull
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=AuthenticatedRoute)

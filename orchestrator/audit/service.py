@@ -13,9 +13,9 @@ from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_changes_within
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.web.access.attempts import Attempt, current_attempt
+from orchestrator.web.access.audit_context import Attempt, current_attempt
 from orchestrator.web.access.permissions import NEVER_REFUSED
 
 logger = logging.getLogger(__name__)

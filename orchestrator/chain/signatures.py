@@ -14,7 +14,7 @@ from typing import TypeVar
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.common.errors import BadSignature, Unavailable
-from orchestrator.web.access.attempts import asker
+from orchestrator.web.access.audit_context import asker
 from orchestrator.web.access.throttle import Throttle
 
 MAX_CONCURRENT_CHECKS = 4

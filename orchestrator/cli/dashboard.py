@@ -44,8 +44,8 @@ def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import Conflict, NotFound
     from orchestrator.composition import open_database
-    from orchestrator.identity.people import PeopleService
-    from orchestrator.web.access.attempts import attempt_here, attempting
+    from orchestrator.identity.users import PeopleService
+    from orchestrator.web.access.audit_context import attempt_here, attempting
 
     settings, clock = load_hub_settings(), SystemClock()
     name = "".join(filter(str.isprintable, person))[:80]

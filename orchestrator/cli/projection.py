@@ -63,7 +63,7 @@ def rebuild(
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.database.lease.service import LeaseLost, WorkerLease
-    from orchestrator.web.access.attempts import attempt_here, attempting
+    from orchestrator.web.access.audit_context import attempt_here, attempting
 
     replica_file = scratch / _replica_name(settings)
     if settings.user is None:

@@ -140,7 +140,7 @@ def audit_local_operation(settings: "Settings", operation: str) -> None:
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
-    from orchestrator.web.access.attempts import attempt_here
+    from orchestrator.web.access.audit_context import attempt_here
 
     with closing(open_database(settings)) as database, database.write() as unit:
         unit[AuditRepository].append(attempt_here(operation).entry("done", SystemClock().now_unix_s()))
@@ -161,7 +161,7 @@ HubSettings = Annotated["Settings", load_hub_settings]
 
 def require_hardened_settings(settings: "Settings") -> None:
     """Raises CommandError for settings that production does not take."""
-    from orchestrator.hardening import weaknesses
+    from orchestrator.production_checks import weaknesses
 
     if found := weaknesses(settings):
         raise bad_input("; ".join(found) + " (the mode `development` takes them all)", "weak_settings")

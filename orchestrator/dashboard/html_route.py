@@ -31,14 +31,14 @@ from orchestrator.common.errors import (
 )
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
-from orchestrator.web.access.attempts import note_refusal
+from orchestrator.web.access.audit_context import note_refusal
 from orchestrator.web.access.concurrency_limiter import Places, StrangersWork
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.authorization import address_of
-from orchestrator.web.limits import read_body
+from orchestrator.web.body_limits import read_body
+from orchestrator.web.queueing import in_turn
 from orchestrator.web.services import Services, services_of
-from orchestrator.web.waiting import in_turn
 
 COOKIE = "collegium_session"
 BACK_COOKIE = "collegium_back"

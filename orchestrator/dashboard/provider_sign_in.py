@@ -11,11 +11,11 @@ from orchestrator.common.errors import NotAllowed, NotFound, Unauthenticated, Un
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import sign_in_page, signed_in
-from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Attempt
+from orchestrator.identity.users import PeopleService
 from orchestrator.options import AppOptions
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp
 

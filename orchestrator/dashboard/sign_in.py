@@ -10,11 +10,11 @@ from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import NotAllowed, OrchestratorError, Unauthenticated
 from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
 from orchestrator.dashboard.rendering import render
-from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SESSION_S, SessionService
+from orchestrator.identity.users import PeopleService
 from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
-from orchestrator.web.access.attempts import identify, note_refusal
+from orchestrator.web.access.audit_context import identify, note_refusal
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp, services_of
 

@@ -27,7 +27,7 @@ from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.web.access import permissions
-from orchestrator.web.access.attempts import identify, note_refusal
+from orchestrator.web.access.audit_context import identify, note_refusal
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import operation_of
 from orchestrator.web.services import Services, ServicesOfApp

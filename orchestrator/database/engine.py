@@ -85,7 +85,7 @@ def _connect_with_deadline(
     _dialect: Dialect, _record: Any, arguments: Sequence[Any], options: Mapping[str, Any]
 ) -> object:
     # Here, because who runs on SQLite need not have PostgreSQL's driver.
-    from orchestrator.database.postgresql_deadline import DeadlineConnection
+    from orchestrator.database.postgresql_timeout import DeadlineConnection
 
     return DeadlineConnection.connect(*arguments, **options)
 

@@ -20,7 +20,7 @@ from orchestrator.events.rules import StreamEvent, is_visible
 from orchestrator.web.access.concurrency_limiter import Turns
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
-from orchestrator.web.waiting import in_turn
+from orchestrator.web.queueing import in_turn
 
 _POLL_S = 0.2
 _HEARTBEAT_S = 15.0

@@ -18,7 +18,7 @@ from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, keep_session
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300

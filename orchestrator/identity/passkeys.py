@@ -32,7 +32,7 @@ from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300

@@ -14,11 +14,11 @@ from sqlalchemy import delete, select
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unauthenticated
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600

@@ -10,7 +10,7 @@ from contracts.api.identity import TokenResponse, TokenSecretResponse
 from orchestrator.identity.tokens import TokenOrder, TokenService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import holds_a_secret
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=AuthenticatedRoute)

@@ -23,12 +23,12 @@ from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.web.access import permissions
-from orchestrator.web.access.attempts import attempt_here, attempting
+from orchestrator.web.access.audit_context import attempt_here, attempting
 from orchestrator.web.access.principal import GRANT, Principal
 from orchestrator.web.bodies import Body
 

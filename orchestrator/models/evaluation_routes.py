@@ -9,13 +9,13 @@ from pydantic import Field, model_validator
 from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.digests import Digest
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, Float, WithoutNull
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 

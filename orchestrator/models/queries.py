@@ -10,7 +10,7 @@ from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.tables import LABELS
-from orchestrator.common.pages import Key
+from orchestrator.common.pagination import Key
 from orchestrator.database import Repository
 from orchestrator.database.base import by_bytes
 from orchestrator.models.tables import EvaluationRecord

@@ -12,7 +12,7 @@ from contracts.digests import Digest
 from orchestrator.models.cards import render_markdown
 from orchestrator.models.service import ModelService, compare_models, list_newest_models
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 _MARKDOWN = "text/markdown"

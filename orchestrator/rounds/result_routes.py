@@ -8,10 +8,10 @@ from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesOfApp
 

@@ -12,14 +12,14 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.rounds.reports import load_reports
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
 from orchestrator.web.media_types import json_answer
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 

@@ -12,13 +12,13 @@ from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.common.versions import version_of_task
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.tasks.responses import build_task_response, build_task_responses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import entity_tag
 from orchestrator.web.services import ServicesOfApp

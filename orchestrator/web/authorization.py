@@ -12,18 +12,18 @@ from starlette.types import Scope
 
 from orchestrator.common.errors import Unauthenticated
 from orchestrator.web.access import permissions
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.concurrency_limiter import Places
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.body_limits import STRANGERS_BODY_LIMIT_BYTES
 from orchestrator.web.connections import recognise
 from orchestrator.web.idempotency.handler import answered_once
 from orchestrator.web.idempotency.service import IdempotencyService
-from orchestrator.web.limits import STRANGERS_BODY_LIMIT_BYTES
 from orchestrator.web.media_types import JsonRequest, JsonRoute
 from orchestrator.web.preconditions import conditional
+from orchestrator.web.queueing import in_turn
 from orchestrator.web.services import Services, services_of
-from orchestrator.web.waiting import in_turn
 
 _READING = frozenset({"GET", "HEAD"})
 

@@ -25,10 +25,10 @@ from uvicorn.server import ServerState
 from contracts.api.identity import Role
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.principal import Principal
+from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
 from orchestrator.web.headers import DEFAULT_HEADERS
-from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
 from orchestrator.web.problems import problem_response
-from orchestrator.web.waiting import CONNECTION
+from orchestrator.web.queueing import CONNECTION
 
 HEAD_DEADLINE_S = 10.0
 """From a request's first byte to the end of its head; also how long somebody may say nothing at first."""

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from pydantic_core import from_json
 
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.web.limits import BODY_LIMIT_BYTES, read_body
+from orchestrator.web.body_limits import BODY_LIMIT_BYTES, read_body
 
 _JSON = "application/json"
 

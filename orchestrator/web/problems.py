@@ -16,7 +16,7 @@ from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from orchestrator.common.correlation import correlation_id
 from orchestrator.common.errors import OrchestratorError, TooManyRequests
-from orchestrator.web.access.attempts import note_refusal
+from orchestrator.web.access.audit_context import note_refusal
 from orchestrator.web.headers import DEFAULT_HEADERS
 
 PROBLEM_MEDIA_TYPE = "application/problem+json"

@@ -11,7 +11,7 @@ from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecre
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import holds_a_secret
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 from orchestrator.webhooks.service import WebhookService
 

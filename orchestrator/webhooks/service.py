@@ -17,7 +17,7 @@ from sqlalchemy import func, select
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotFound, Unavailable, UnprocessableError
-from orchestrator.common.pages import NEWEST, Key, Page
+from orchestrator.common.pagination import NEWEST, Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

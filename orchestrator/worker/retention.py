@@ -21,7 +21,7 @@ from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.attempts import Attempt, Deed
+from orchestrator.web.access.audit_context import Attempt, Deed
 
 logger = logging.getLogger(__name__)
 

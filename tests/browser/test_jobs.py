@@ -26,7 +26,7 @@ from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
-from orchestrator.identity.people import PeopleService
+from orchestrator.identity.users import PeopleService
 from tests.browser.chromium import Tabs, served, violations
 from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.chain.anvil import running_anvil

@@ -22,7 +22,7 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
 from orchestrator.database import SqlDatabase
-from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE
+from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.chain.world import World, wait_until
 from tests.support.databases import new_database, open_test_database

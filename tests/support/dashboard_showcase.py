@@ -21,11 +21,11 @@ from orchestrator.governance.drafts.rules import describe_template
 from orchestrator.governance.enrolment.service import EnrolmentService, invite_digest
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
-from orchestrator.identity.people import PeopleService, PersonOrder
 from orchestrator.identity.tokens import TokenService
+from orchestrator.identity.users import PeopleService, PersonOrder
 from orchestrator.rounds.comments.service import CommentRequest, CommentService
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from tests.support.dashboard_story import (

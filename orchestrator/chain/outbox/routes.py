@@ -9,9 +9,9 @@ from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import NotFound
-from orchestrator.common.pages import NEWEST, Page
+from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInQuery
 from orchestrator.web.services import ServicesOfApp
 

@@ -29,7 +29,7 @@ from orchestrator.chain.projection.state import (
     build_key,
 )
 from orchestrator.chain.projection.tables import BLOCKS, CURSOR, PROJECTION_TABLES
-from orchestrator.common.pages import Key
+from orchestrator.common.pagination import Key
 from orchestrator.database import Repository
 
 KEPT_BLOCKS = 256

@@ -9,7 +9,7 @@ from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import Unavailable
-from orchestrator.common.pages import NEWEST, Page
+from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies

@@ -13,9 +13,9 @@ from contracts.api.nodes import NodeResponse
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import passkeys_of
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.identity.people import PeopleService, PersonOrder
 from orchestrator.identity.tables import PersonRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.identity.users import PeopleService, PersonOrder
 from orchestrator.options import AppOptions
 from orchestrator.web.access.permissions import require_fresh
 from orchestrator.webhooks.routes import WebhookRequest

@@ -16,7 +16,7 @@ from contracts.task.example import example_parts
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.errors import OrchestratorError
-from orchestrator.common.pages import NEWEST
+from orchestrator.common.pagination import NEWEST
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.visit import Visit, Visitor, form_at

@@ -15,7 +15,7 @@ from contracts.protocol.messages import Address
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)

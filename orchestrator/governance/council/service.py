@@ -32,7 +32,7 @@ from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignature, Conflict, NotAllowed, NotFound, Unavailable
-from orchestrator.common.pages import NEWEST, Key, Page
+from orchestrator.common.pagination import NEWEST, Key, Page
 from orchestrator.common.versions import check_version, version_of_task
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository

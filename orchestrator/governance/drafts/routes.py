@@ -9,11 +9,11 @@ from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
 from contracts.digests import Digest
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.services import ServicesOfApp
 

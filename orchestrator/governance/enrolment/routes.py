@@ -13,7 +13,7 @@ from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
 from orchestrator.web.bodies import Body, WithoutNull
 from orchestrator.web.idempotency.handler import holds_a_secret
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=AuthenticatedRoute)

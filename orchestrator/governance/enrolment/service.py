@@ -20,7 +20,7 @@ from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -29,7 +29,7 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.checks import check_invite, check_statement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.identity.revocation import collect_issuers
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
 _PREFIX = "collegium_invite_"

@@ -16,7 +16,7 @@ from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowed, NotFound, UnprocessableError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.common.versions import check_version
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository

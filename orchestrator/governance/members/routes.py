@@ -18,14 +18,14 @@ from orchestrator.chain.ports import RelayRotation
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesOfApp
 

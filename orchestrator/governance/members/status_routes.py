@@ -8,13 +8,13 @@ from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.governance.members.policies import PolicyService
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
 from orchestrator.web.services import ServicesOfApp

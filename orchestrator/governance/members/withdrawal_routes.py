@@ -10,13 +10,13 @@ from sqlalchemy import select
 from contracts.api.base import ListPage, NonNegativeInt, StrictInteger
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.withdrawals import Remedy, WithdrawalResponse
-from orchestrator.common.pages import Page
+from orchestrator.common.pagination import Page
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal, with_lineage
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, WithoutNull
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
 

@@ -9,7 +9,7 @@ from sqlalchemy import delete
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, TooManyRequests, UnprocessableError
 from orchestrator.database import Database
-from orchestrator.web.access.attempts import asker
+from orchestrator.web.access.audit_context import asker
 from orchestrator.web.idempotency.tables import KeptRequest
 
 KEPT_S = 24 * 3600

@@ -30,16 +30,16 @@ from orchestrator.database.alerts.tables import Notice
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService
-from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
+from orchestrator.identity.users import PeopleService
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.access.throttle import Limits
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey
 from orchestrator.webhooks.tables import Delivery
-from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
+from tests.integration.orchestrator.test_storage_quotas import ReceiversDouble
 from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, task_template
 from tests.support.dashboard_story import (
     AARE,

@@ -25,8 +25,8 @@ from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.processing_record import build_processing_record
-from orchestrator.web.deadlines import DeadlineMiddleware
-from tests.integration.orchestrator.test_statements import repeat_first_round
+from orchestrator.web.timeouts import DeadlineMiddleware
+from tests.integration.orchestrator.database.test_query_counts import repeat_first_round
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS, task_spec

@@ -17,7 +17,7 @@ from orchestrator.chain.ports import RelayCommit
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import BadSignature, Conflict, NotAllowed
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import Attempt, Deed, attempting
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS

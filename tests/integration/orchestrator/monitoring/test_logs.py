@@ -21,7 +21,7 @@ from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import begin, correlation_id
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
-from orchestrator.monitoring import observation
+from orchestrator.monitoring import request_metrics
 from tests.support.databases import new_database
 from tests.support.orchestrator_double_rig import DEPLOYMENT, ClockDouble, Rig
 
@@ -52,16 +52,16 @@ class Heard(logging.Handler):
 def test_strangers_cannot_fill_the_log(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(observation, "MAX_STRANGERS_LINES", 3)
-    caplog.set_level(logging.INFO, observation.__name__)
+    monkeypatch.setattr(request_metrics, "MAX_STRANGERS_LINES", 3)
+    caplog.set_level(logging.INFO, request_metrics.__name__)
     # Other loggers, the test client's among them, have whatever level earlier tests left.
-    monkeypatch.setattr(caplog.handler, "filters", [logging.Filter(observation.__name__)])
+    monkeypatch.setattr(caplog.handler, "filters", [logging.Filter(request_metrics.__name__)])
     for _ in range(10):
         rig.anonymous.post("/v1/nodes" + "x" * 1000, headers={"X-Correlation-Id": "y" * 1000})
     assert len(caplog.records) == 3
     rig.auditor.post("/v1/nodes", json={})
     assert len(caplog.records) == 4, "whoever has a token has lines"
-    monkeypatch.setattr(observation, "monotonic", lambda: float("inf"))
+    monkeypatch.setattr(request_metrics, "monotonic", lambda: float("inf"))
     rig.anonymous.get("/v1/nodes")
     assert caplog.records[-1].__dict__["without_a_line"] == 7
     assert max(len(str(record.__dict__)) for record in caplog.records) < 2000

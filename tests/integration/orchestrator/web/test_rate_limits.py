@@ -21,7 +21,7 @@ from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.settings import Settings, SettingsError
-from orchestrator.web import limits
+from orchestrator.web import body_limits
 from orchestrator.web.access import throttle as throttles
 from orchestrator.web.access.addresses import network_of
 from orchestrator.web.access.concurrency_limiter import (
@@ -33,9 +33,9 @@ from orchestrator.web.access.concurrency_limiter import (
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.throttle import Limits, Throttle
-from orchestrator.web.deadlines import PIECE_BYTES, DeadlineMiddleware
-from orchestrator.web.heads import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
-from orchestrator.web.limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.web.body_limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
+from orchestrator.web.timeouts import PIECE_BYTES, DeadlineMiddleware
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
 
@@ -298,7 +298,7 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
         for _ in range(3):
             yield b" " * (BODY_LIMIT_BYTES // 2)
 
-    many = b"[" + b"0," * limits.MAX_VALUES + b"0]"
+    many = b"[" + b"0," * body_limits.MAX_VALUES + b"0]"
     for content in (b" " * BODY_LIMIT_BYTES + b"{}", pieces(), many):
         answer = rig.admin.post("/v1/nodes", content=content, headers=JSON)
         assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
@@ -306,7 +306,7 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
 
 @pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
 def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
-    monkeypatch.setattr(limits, "BODY_DEADLINE_S", 0.01)
+    monkeypatch.setattr(body_limits, "BODY_DEADLINE_S", 0.01)
     first = [{"type": "http.request", "body": b"{", "more_body": True}]
 
     async def trickle() -> Any:

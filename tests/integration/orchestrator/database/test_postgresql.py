@@ -20,9 +20,9 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.common.errors import RecordsUnavailable
 from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import open_engine
-from orchestrator.database.postgresql_deadline import DeadlineConnection
+from orchestrator.database.postgresql_timeout import DeadlineConnection
 from orchestrator.migrations.migrate import migrate
-from orchestrator.web.access.attempts import attempt_here
+from orchestrator.web.access.audit_context import attempt_here
 from tests.support.databases import PostgresqlDatabases
 from tests.support.postgresql import SUPERUSER, PostgresqlServer
 from tests.support.postgresql_pool import DatabasePool

@@ -29,8 +29,8 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.attempts import ANONYMOUS, NO_ROLE, Attempt, Deed
-from orchestrator.web.paging import Listing
+from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE, Attempt, Deed
+from orchestrator.web.pagination import Listing
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig, confirm_link
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS

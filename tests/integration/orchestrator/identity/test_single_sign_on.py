@@ -26,9 +26,9 @@ from orchestrator.common.errors import OrchestratorError, Unauthenticated, Unava
 from orchestrator.dashboard.html_route import COOKIE
 from orchestrator.dashboard.provider_sign_in import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
-from orchestrator.identity.people import PeopleService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import Attempt, Person, RoleGrant, RoleMap
+from orchestrator.identity.users import PeopleService
 from orchestrator.options import AppOptions
 from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider
 from tests.support.databases import Databases, new_database, open_test_database

@@ -15,7 +15,7 @@ from pydantic_core import from_json
 
 from contracts.api.base import Item, ListPage
 from orchestrator.common.errors import UnprocessableError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 
 MAX_ITEMS = 200
 _DEFAULT_ITEMS = 50

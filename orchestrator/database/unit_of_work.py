@@ -14,10 +14,10 @@ from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
 from orchestrator.common.errors import Conflict, RecordsUnavailable
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database.base import Base
 from orchestrator.database.engine import open_engine, writing
-from orchestrator.database.turns import Turn
+from orchestrator.database.write_lock import Turn
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and a missing column; for SQLite both are operational errors."""

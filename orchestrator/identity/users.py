@@ -12,14 +12,14 @@ from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
-from orchestrator.common.pages import Key, Page
+from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord
 from orchestrator.web.access import permissions
-from orchestrator.web.access.attempts import identify
+from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 

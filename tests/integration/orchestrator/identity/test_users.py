@@ -9,7 +9,7 @@ from contracts.protocol.messages import Enrolment
 from orchestrator.audit import service as audit
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.tables import AuditEpoch
-from orchestrator.identity import people
+from orchestrator.identity import users
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tables import PasskeyRecord
 from tests.integration.orchestrator.governance.test_enrolment import enrol, invite, statement
@@ -60,7 +60,7 @@ def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
 
 
 def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(people, "MAX_PEOPLE", 2)
+    monkeypatch.setattr(users, "MAX_PEOPLE", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
     bodies += [("b", "coordinator", None), ("\u0430", "auditor", None)]
     bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]

@@ -21,7 +21,7 @@ from orchestrator.chain.projection.state import (
     TreasuryState,
 )
 from orchestrator.common.errors import Conflict, RecordsUnavailable
-from orchestrator.database import SqlDatabase, connect_database, engine, turns
+from orchestrator.database import SqlDatabase, connect_database, engine, write_lock
 from orchestrator.database.engine import open_engine, writing
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -164,7 +164,7 @@ def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> 
 def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = SqliteDatabases().new(tmp_path)
     monkeypatch.setattr(engine, "LONGEST_WAIT_S", 0.05)
-    monkeypatch.setattr(turns, "LONGEST_WAIT_S", 0.05)
+    monkeypatch.setattr(write_lock, "LONGEST_WAIT_S", 0.05)
     one, other = connect_database(url), connect_database(url)
     with one.write() as unit:
         unit[StreamRepository].append(Announcement("first"), 0)

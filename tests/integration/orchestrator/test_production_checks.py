@@ -10,8 +10,8 @@ from fastapi.testclient import TestClient
 
 from orchestrator.app import create_app
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.hardening import weaknesses
 from orchestrator.options import AppOptions
+from orchestrator.production_checks import weaknesses
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.headers import DEFAULT_HEADERS
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig

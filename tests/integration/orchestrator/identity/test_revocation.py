@@ -15,20 +15,20 @@ from orchestrator.common.errors import NotAllowed, Unauthenticated
 from orchestrator.composition import WebhookOutlet
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord
-from orchestrator.identity.people import PeopleService, PersonOrder
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.identity.single_sign_on import Person, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, PersonRecord, TokenRecord
 from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.identity.users import PeopleService, PersonOrder
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey, WebhookService
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.housekeeping import delete_expired_rows
 from tests.integration.orchestrator.governance.test_membership import NEW_KEY, header, signed
-from tests.integration.orchestrator.test_node_sign_in import KEY, challenge, redeem
-from tests.integration.orchestrator.test_stored_bounds import ReceiversDouble
+from tests.integration.orchestrator.identity.test_node_sign_in import KEY, challenge, redeem
+from tests.integration.orchestrator.test_storage_quotas import ReceiversDouble
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import ADMIN, NETWORKS

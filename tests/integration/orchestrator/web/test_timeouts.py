@@ -26,8 +26,8 @@ from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE
-from orchestrator.web.deadlines import DeadlineMiddleware
 from orchestrator.web.idempotency.service import RUNNING_S
+from orchestrator.web.timeouts import DeadlineMiddleware
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
 from tests.support.orchestrator_server import serving

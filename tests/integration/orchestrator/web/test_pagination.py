@@ -32,7 +32,7 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.paging import MAX_ITEMS
+from orchestrator.web.pagination import MAX_ITEMS
 from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig

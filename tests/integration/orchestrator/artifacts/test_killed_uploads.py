@@ -27,7 +27,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import NotFound
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.attempts import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import Attempt, Deed, attempting
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases, open_test_database

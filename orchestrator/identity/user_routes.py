@@ -7,10 +7,10 @@ from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
 from contracts.api.identity import PersonResponse, TicketResponse
-from orchestrator.identity.people import PeopleService, PersonOrder
+from orchestrator.identity.users import PeopleService, PersonOrder
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import holds_a_secret
-from orchestrator.web.paging import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/people", tags=["people"], route_class=AuthenticatedRoute)

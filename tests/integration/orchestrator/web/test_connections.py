@@ -16,7 +16,7 @@ from orchestrator.web import connections
 from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE_STRANGER
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.connections import Connections
-from orchestrator.web.heads import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
+from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from tests.chain.world import wait_until
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
