@@ -359,7 +359,7 @@ def _check_result(what: str, result: int) -> int:
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="collegium.system.sandbox",
+        prog="collegium sandbox",
         description="run a command that keeps only what is named of this machine",
     )
     parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")

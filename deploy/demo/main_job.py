@@ -208,7 +208,7 @@ class MainJob:
             )
             made = self._layout.folder / "random-llama"
             random_llama.write(made)
-            self._add_model("folder:random-llama", "--at", made)
+            self._add_model("folder:random-llama", "--path", made)
         self._commands.run(
             "init-adapter",
             [

@@ -161,7 +161,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     if users:
         report += [
             f"these people need a new passkey, unless they have left since the backup: {', '.join(users)}",
-            "let an admin back in with `collegium dashboard-link --person NAME`; under Settings, People, "
+            "let an admin back in with `collegium dashboard-link --user NAME`; under Settings, People, "
             "that admin removes who has left and creates a link for everybody else",
         ]
     if settings.oidc_issuer is not None:

@@ -272,7 +272,9 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 def fetch_model(
     at: Annotated[
         Path | None,
-        typer.Option(resolve_path=True, readable=False, help="Your copy, where the task names a folder."),
+        typer.Option(
+            "--path", resolve_path=True, readable=False, help="Your copy, where the task names a folder."
+        ),
     ] = None,
     task: TaskOption = None,
     config: ConfigOption = None,

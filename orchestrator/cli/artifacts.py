@@ -9,11 +9,11 @@ from collegium.cli.output import CommandGroup, CommandResult
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 
-app = CommandGroup(no_args_is_help=True, help="Artifacts: adapters, reports and specs by their digest.")
+app = CommandGroup(no_args_is_help=True, help="Upload and download adapters, reports and specs by digest.")
 
 
 @app.result_command("put")
-def put(file: Annotated[Path, typer.Option(help="The file to store.")], api: Hub) -> CommandResult:
+def put(file: Annotated[Path, typer.Option(help="The file to upload.")], api: Hub) -> CommandResult:
     """Store a file under its digest; an upload that broke off goes on where it stopped."""
     import hashlib
 
@@ -21,7 +21,7 @@ def put(file: Annotated[Path, typer.Option(help="The file to store.")], api: Hub
         with file.open("rb") as opened:
             digest = "0x" + hashlib.file_digest(opened, "sha256").hexdigest()
         api.upload(digest, file)
-    return CommandResult({"digest": digest}, f"{file} is stored as {digest}")
+    return CommandResult({"digest": digest}, f"uploaded {file} as {digest}")
 
 
 @app.result_command("get")
@@ -33,4 +33,4 @@ def get(
     """Write an artifact to a file, which appears when it is whole and has the digest."""
     with translate_file_errors(out):
         api.download(digest, out)
-    return CommandResult({"digest": digest, "file": str(out)}, f"{digest} is in {out}")
+    return CommandResult({"digest": digest, "file": str(out)}, f"downloaded {digest} to {out}")

@@ -18,14 +18,16 @@ if TYPE_CHECKING:
     from contracts.audit.integrity import AnchoredEpoch
     from contracts.audit.log import AuditRow
 
-app = CommandGroup(no_args_is_help=True, help="The audit log.")
+app = CommandGroup(no_args_is_help=True, help="Export the hub's audit log and verify its integrity.")
 
-DatabaseOption = Annotated[bool, typer.Option("--from-database", help="Read the hub's database itself.")]
+DatabaseOption = Annotated[
+    bool, typer.Option("--from-database", help="Read the hub's database instead of calling its API.")
+]
 
 
 @app.result_command("export")
 def export(
-    out: Annotated[Path, typer.Option(help="The file to write: JSONL, one row a line.")],
+    out: Annotated[Path, typer.Option(help="The JSON Lines file to write.")],
     url: UrlOption = None,
     token_file: TokenFileOption = None,
     from_database: DatabaseOption = False,
@@ -36,28 +38,30 @@ def export(
         with atomic_writer(out) as file:
             _write_log(file, url, token_file, from_database)
         with out.open("rb") as written:
-            count = sum(piece.count(b"\n") for piece in iter(lambda: written.read(1 << 20), b""))
-    return CommandResult({"rows": count, "file": str(out)}, f"{count} rows are in {out}")
+            count = sum(chunk.count(b"\n") for chunk in iter(lambda: written.read(1 << 20), b""))
+    return CommandResult({"rows": count, "file": str(out)}, f"wrote {count} rows to {out}")
 
 
 @app.result_command("verify")
 def verify(
-    file: Annotated[Path | None, typer.Argument(help="An export; else the hub is asked.")] = None,
+    file: Annotated[
+        Path | None, typer.Argument(help="An exported log. Default: fetch it from the hub.")
+    ] = None,
     url: UrlOption = None,
     token_file: TokenFileOption = None,
     from_database: DatabaseOption = False,
     rpc_url: Annotated[
-        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC.")
+        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")
     ] = None,
     deployment: Annotated[
         Path | None, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
     ] = None,
     anchored_by: Annotated[
         list[str] | None,
-        typer.Option(help="Who anchored the log; else the registry's helper. May be repeated."),
+        typer.Option(help="Address that anchored the log. Default: the registry's helper. Repeatable."),
     ] = None,
     accept_gap: Annotated[
-        list[str] | None, typer.Option(help="FIRST-LAST: rows that you know a restore has lost.")
+        list[str] | None, typer.Option(help="Rows FIRST-LAST that you know a restore lost. Repeatable.")
     ] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
@@ -77,27 +81,27 @@ def verify(
         else _read_epochs(rpc_url, deployment, anchored_by or [])
     )
     rows = _read_rows(file, url, token_file, from_database)
-    found = check_log(rows, epochs or ())
-    for tampering in found:
+    findings = check_log(rows, epochs or ())
+    for tampering in findings:
         print_status(f"{tampering.kind}: {tampering.sentence}")
-    if found:
-        more = f", and {len(found) - 1} more findings" if len(found) > 1 else ""
-        raise CommandError(f"{found[0].sentence}{more}", code="tampered", exit_code=ExitCode.FAILED)
+    if findings:
+        more = f", and {len(findings) - 1} more findings" if len(findings) > 1 else ""
+        raise CommandError(f"{findings[0].sentence}{more}", code="tampered", exit_code=ExitCode.FAILED)
     gaps = recorded_gaps(rows, epochs or ())
     for gap in gaps:
         # Whoever holds the database can drop rows and call it a restore.
-        if (named := f"{gap.first}-{gap.last}") not in (accept_gap or ()):
-            message = f"{gap.sentence}, then add --accept-gap {named}"
+        if (row_range := f"{gap.first}-{gap.last}") not in (accept_gap or ()):
+            message = f"{gap.sentence}, then add --accept-gap {row_range}"
             raise CommandError(message, code="gap", exit_code=ExitCode.REFUSED)
-    facts = {"rows": len(rows), "gaps": [[gap.first, gap.last] for gap in gaps]}
-    words = "".join(f"{gap.sentence}\n" for gap in gaps) + f"{len(rows)} rows follow one another; "
+    data = {"rows": len(rows), "gaps": [[gap.first, gap.last] for gap in gaps]}
+    text = "".join(f"{gap.sentence}\n" for gap in gaps) + f"{len(rows)} rows form an intact hash chain; "
     if epochs is None:
-        words += "whether they are those anchored on chain was not checked"
-        return CommandResult(facts | {"anchored_rows": None}, words)
-    whole = [each for each in epochs if all(each.last < gap.first or gap.last < each.first for gap in gaps)]
-    anchored = sum(epoch.last - epoch.first + 1 for epoch in whole)
-    words += f"{anchored} of them, in {len(whole)} epochs, are as on chain"
-    return CommandResult(facts | {"epochs": len(whole), "anchored_rows": anchored}, words)
+        text += "they were not checked against the on-chain anchors"
+        return CommandResult(data | {"anchored_rows": None}, text)
+    intact = [each for each in epochs if all(each.last < gap.first or gap.last < each.first for gap in gaps)]
+    anchored = sum(epoch.last - epoch.first + 1 for epoch in intact)
+    text += f"{anchored} of them, in {len(intact)} epochs, match the on-chain anchors"
+    return CommandResult(data | {"epochs": len(intact), "anchored_rows": anchored}, text)
 
 
 def _read_rows(
@@ -126,7 +130,9 @@ def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_da
         with as_hub_user(settings), closing(open_database(settings)) as database:
             file.writelines(log_pieces(database))
     elif url is None and load_local_settings() is None:
-        raise bad_input("say where the log is: a file, --from-database, or --url and --token-file", "no_log")
+        raise bad_input(
+            "no audit log given: pass a file, --from-database, or --url and --token-file", "no_log"
+        )
     else:
         open_hub(url, token_file).export_audit_log(file)
 

@@ -16,10 +16,12 @@ if TYPE_CHECKING:
     from orchestrator.settings import Settings
 
 UrlOption = Annotated[
-    str | None, typer.Option("--url", envvar="COLLEGIUM_URL", help="The hub; not needed on its own machine.")
+    str | None,
+    typer.Option("--url", envvar="COLLEGIUM_URL", help="The hub's URL. Not needed on the hub's machine."),
 ]
 TokenFileOption = Annotated[
-    Path | None, typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="A file with an API token.")
+    Path | None,
+    typer.Option("--token-file", envvar="COLLEGIUM_TOKEN_FILE", help="File that holds an API token."),
 ]
 
 
@@ -44,18 +46,20 @@ def open_hub(
             # The hub's user could make it a link to a secret of root's, which its API would then receive.
             token_file, reader = settings.token_folder / "admin", acting_as(find_service_user(settings))
     if url is None or token_file is None:
-        raise bad_input("name the hub with --url and --token-file, or on its machine with --config", "no_hub")
+        raise bad_input(
+            "no hub is configured: pass --url and --token-file, or --config on the hub's machine", "no_hub"
+        )
     try:
         with reader:
             token = read_text(token_file).strip()
     except OSError as error:
         raise bad_input(
-            f"the token file {token_file} cannot be read ({error.strerror}); "
-            "`collegium hub init` writes the first ones",
+            f"cannot read the token file {token_file} ({error.strerror}); "
+            "`collegium hub init` creates the initial tokens",
             "bad_token_file",
         ) from error
     if not (token.isascii() and token.isprintable()):
-        message = f"{token_file} holds no token: a token is one line of letters and digits"
+        message = f"{token_file} does not contain a token: expected one line of ASCII characters"
         raise bad_input(message, "bad_token_file")
     return Client(url, token)
 

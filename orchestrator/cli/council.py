@@ -30,11 +30,13 @@ from orchestrator.cli.waiting import Wait, action_line, action_result
 if TYPE_CHECKING:
     from contracts.protocol.governance_actions import GovernanceActionFile
 
-app = CommandGroup(no_args_is_help=True, help="The council: k of n people sign each order.")
+app = CommandGroup(
+    no_args_is_help=True, help="Governance actions. Each needs the signatures of k of the n council members."
+)
 
-FileArgument = Annotated[Path, typer.Argument(help="An order file.")]
-DigestArgument = Annotated[str, typer.Argument(help="The order's digest.")]
-YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask.")]
+FileArgument = Annotated[Path, typer.Argument(help="A governance action file.")]
+DigestArgument = Annotated[str, typer.Argument(help="The action's digest.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 
@@ -53,11 +55,13 @@ def key(out: OutOption) -> CommandResult:
 
 @app.result_command("draft")
 def draft(
-    kind: Annotated[str, typer.Argument(help="admit, dismiss, pause, void_round, waive, set_member, …")],
-    fields: Annotated[list[str], typer.Argument(help="NAME=VALUE, such as task=1; terms=FILE.")],
+    kind: Annotated[
+        str, typer.Argument(help="Kind of action: admit, dismiss, pause, void_round, waive, set_member, …")
+    ],
+    fields: Annotated[list[str], typer.Argument(help="Its fields as NAME=VALUE, e.g. task=1 or terms=FILE.")],
     deployment: DeploymentOption,
     out: OutOption,
-    lasts_h: Annotated[int, typer.Option(min=1, max=719, help="For how many hours it is good.")] = 168,
+    expires_in_h: Annotated[int, typer.Option(min=1, max=719, help="Hours until the action expires.")] = 168,
 ) -> CommandResult:
     """Write a new order into a file; no hub is needed."""
     from contracts.protocol.governance_actions import (
@@ -67,11 +71,11 @@ def draft(
         parse_call,
     )
 
-    where, now_unix_s = inputs.read_deployment_file(deployment), int(time.time())
+    contracts, now_unix_s = inputs.read_deployment_file(deployment), int(time.time())
     call = parse_call(kind, dict(map(_parse_field, fields)))
     if isinstance(call, CreateTask):
-        call.terms.require_creatable(min_phase_s=where.min_phase_s, now_unix_s=now_unix_s)
-    action = GovernanceAction.draft(call, where, expiry_unix_s=now_unix_s + lasts_h * 3600)
+        call.terms.require_creatable(min_phase_s=contracts.min_phase_s, now_unix_s=now_unix_s)
+    action = GovernanceAction.draft(call, contracts, expiry_unix_s=now_unix_s + expires_in_h * 3600)
     return _write(out, GovernanceActionFile(action=action))
 
 
@@ -79,42 +83,44 @@ def draft(
 def show(
     file: FileArgument,
     deployment: DeploymentOption,
-    typed_data: Annotated[bool, typer.Option("--typed-data", help="Print what a wallet signs.")] = False,
+    typed_data: Annotated[
+        bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
+    ] = False,
 ) -> CommandResult:
     """Say in plain words what an order does; no hub is needed."""
-    found = _validate(_read(file), deployment)
-    action = found.action
-    facts = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
+    action_file = _validate(_read(file), deployment)
+    action = action_file.action
+    data = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
     if typed_data:
         # Keep stdout valid JSON, so that it can be piped to a wallet.
-        print_status(_describe(found))
-        return CommandResult(facts, json.dumps(action.typed_data(), indent=2))
-    return CommandResult(facts, _describe(found))
+        print_status(_describe(action_file))
+        return CommandResult(data, json.dumps(action.typed_data(), indent=2))
+    return CommandResult(data, _describe(action_file))
 
 
 @app.result_command("sign")
 def sign(
     file: FileArgument,
     deployment: DeploymentOption,
-    key_file: Annotated[Path | None, typer.Option(help="Your key.")] = None,
-    member: Annotated[str | None, typer.Option(help="Or: the address of your wallet.")] = None,
-    signature: Annotated[str | None, typer.Option(help="What the wallet made of the typed data.")] = None,
+    key_file: Annotated[Path | None, typer.Option(help="File with your private key.")] = None,
+    member: Annotated[str | None, typer.Option(help="Your wallet's address, instead of --key-file.")] = None,
+    signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
     yes: YesOption = False,
 ) -> CommandResult:
     """Show an order, ask, and add your signature to its file; no hub is needed."""
-    found = _validate(_read(file), deployment)
+    action_file = _validate(_read(file), deployment)
     if key_file is None and member and signature:
-        return _write(file, found.with_signature(inputs.parse_address(member), signature.lower()))
+        return _write(file, action_file.with_signature(inputs.parse_address(member), signature.lower()))
     if key_file is None or member or signature:
-        raise bad_input("give either --key-file, or --member and --signature", "bad_usage")
-    return _write(file, _confirm_and_sign(found, key_file, yes))
+        raise bad_input("pass either --key-file, or --member and --signature", "bad_usage")
+    return _write(file, _confirm_and_sign(action_file, key_file, yes))
 
 
 @app.result_command("approve")
 def approve(
     digest: DigestArgument,
     deployment: DeploymentOption,
-    key_file: Annotated[Path, typer.Option(help="Your key.")],
+    key_file: Annotated[Path, typer.Option(help="File with your private key.")],
     api: Hub,
     yes: YesOption = False,
     wait_s: Wait = None,
@@ -127,31 +133,35 @@ def approve(
 @app.result_command("send")
 def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
     """Send an order with enough signatures straight to the chain; any account with gas can."""
-    found = _read(file)
-    found.action.require_for(inputs.read_deployment_file(deployment))
+    action_file = _read(file)
+    action_file.action.require_for(inputs.read_deployment_file(deployment))
     with payer_context as payer:
-        sent = payer.execute(found)
+        transaction = payer.execute(action_file)
     return CommandResult(
-        {"action": found.action.digest, "transaction": sent}, f"executed in transaction {sent}"
+        {"action": action_file.action.digest, "transaction": transaction},
+        f"executed in transaction {transaction}",
     )
 
 
 @app.result_command("members")
 def members(api: Hub) -> CommandResult:
     """Ask the hub who the members are."""
-    found = api.council()
+    council = api.council()
     return CommandResult(
-        found.model_dump(), "\n".join((f"{found.threshold} of these must sign:", *found.members))
+        council.model_dump(),
+        "\n".join((f"{council.threshold} of these members must sign:", *council.members)),
     )
 
 
 @app.result_command("list")
 def list_actions(
     api: Hub,
-    status: Annotated[str | None, typer.Option(help="waiting: only those that lack signatures.")] = None,
+    status: Annotated[
+        str | None, typer.Option(help="Filter by status; `waiting` lists those that lack signatures.")
+    ] = None,
 ) -> CommandResult:
     """List the orders that the hub has, newest first."""
-    return list_result(api.actions(status), action_line, "there is no such order")
+    return list_result(api.actions(status), action_line, "no governance actions found")
 
 
 @app.result_command("fetch")
@@ -163,11 +173,13 @@ def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> CommandResult:
 @app.result_command("submit")
 def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Hand an order's signatures to the hub, which sends it when it has enough."""
-    found = _read(file)
-    answer = api.submit_action(found)
-    if answer.status != "executed" and (ignored := sorted(found.signatures.keys() - set(answer.signed))):
-        print_status(f"no members, so their signatures do not count: {', '.join(ignored)}")
-    return action_result(api, answer, wait_s)
+    action_file = _read(file)
+    response = api.submit_action(action_file)
+    if response.status != "executed" and (
+        ignored := sorted(action_file.signatures.keys() - set(response.signed))
+    ):
+        print_status(f"ignored the signatures of non-members: {', '.join(ignored)}")
+    return action_result(api, response, wait_s)
 
 
 @app.result_command("discard")
@@ -175,12 +187,12 @@ def discard(digest: DigestArgument, api: Hub) -> CommandResult:
     """Have the hub forget an order (needs an admin's token)."""
     api.discard_action(digest)
     return CommandResult(
-        {"action": digest}, "the hub forgot it; copies of its signatures are good until it expires"
+        {"action": digest}, "discarded the action; copies of its signatures stay valid until it expires"
     )
 
 
-def _parse_field(given: str) -> tuple[str, object]:
-    name, _, value = given.partition("=")
+def _parse_field(assignment: str) -> tuple[str, object]:
+    name, _, value = assignment.partition("=")
     if name != "terms":
         return name, inputs.parse_address(value) if value.startswith("0x") else value
     return name, inputs.read_json_object(Path(value))
@@ -193,39 +205,47 @@ def _read(file: Path) -> "GovernanceActionFile":
 
 
 def _fetch(api: Hub, digest: str) -> "GovernanceActionFile":
-    found = api.action(digest).file
-    if found.action.digest != digest:
-        raise CommandError(f"the hub gave another order, {found.action.digest}", code="wrong_bytes")
-    return found
+    action_file = api.action(digest).file
+    if action_file.action.digest != digest:
+        raise CommandError(
+            f"the hub returned a different action, {action_file.action.digest}", code="wrong_bytes"
+        )
+    return action_file
 
 
-def _confirm_and_sign(found: "GovernanceActionFile", key_file: Path, yes: bool) -> "GovernanceActionFile":
+def _confirm_and_sign(
+    action_file: "GovernanceActionFile", key_file: Path, yes: bool
+) -> "GovernanceActionFile":
     private_key = inputs.read_private_key(key_file)
-    print_status(_describe(found))
+    print_status(_describe(action_file))
     if not yes:
-        print_status("A signature cannot be taken back. Type yes to sign:")
+        print_status("A signature cannot be revoked. Type yes to sign:")
         if sys.stdin.readline().strip().lower() != "yes":
             raise CommandError("nothing was signed", code="not_confirmed", exit_code=ExitCode.REFUSED)
-    return found.signed(private_key)
+    return action_file.signed(private_key)
 
 
-def _validate(found: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
-    found.action.require_for(inputs.read_deployment_file(deployment))
+def _validate(action_file: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
+    action_file.action.require_for(inputs.read_deployment_file(deployment))
     # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
-    found.action.require_current(int(time.time()))
-    return found
+    action_file.action.require_current(int(time.time()))
+    return action_file
 
 
 def _describe(file: "GovernanceActionFile") -> str:
     signers = (
-        f"Signed by the key of {each}." if file.is_signed_by_key(each) else f"NOT proven: that {each} signed."
+        f"Signed by the key of {each}."
+        if file.is_signed_by_key(each)
+        else f"NOT verified: the signature of {each}."
         for each in file.signatures
     )
-    return "\n".join((f"Order {file.action.digest}", *file.action.describe(), *signers))
+    return "\n".join((f"Governance action {file.action.digest}", *file.action.describe(), *signers))
 
 
 def _write(out: Path, file: "GovernanceActionFile") -> CommandResult:
     with inputs.translate_file_errors(out):
         atomic_write(out, file.to_json())
-    facts = {"action": file.action.digest, "file": str(out), "signed": list(file.signatures)}
-    return CommandResult(facts, f"{out} holds order {file.action.digest}; signatures: {len(file.signatures)}")
+    data = {"action": file.action.digest, "file": str(out), "signed": list(file.signatures)}
+    return CommandResult(
+        data, f"wrote action {file.action.digest} with {len(file.signatures)} signatures to {out}"
+    )

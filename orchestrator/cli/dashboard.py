@@ -21,25 +21,25 @@ app = CommandGroup(add_completion=False)
 def dashboard_link(
     url: UrlOption = None,
     token_file: TokenFileOption = None,
-    person: Annotated[
-        str | None, typer.Option(help="On the hub's own machine: who signs in, to make a passkey.")
+    user: Annotated[
+        str | None, typer.Option(help="On the hub's machine: the user to sign in, e.g. to create a passkey.")
     ] = None,
     new_admin: Annotated[
-        bool, typer.Option("--new-admin", help="Add that person first, as an admin.")
+        bool, typer.Option("--new-admin", help="Create that user as an admin first.")
     ] = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Make a link that signs a browser in to the dashboard: it works once, within 15 minutes."""
     settings = load_local_settings() if url is None else None
-    if not (person or token_file or settings):
-        message = "say who signs in: --token-file FILE, or --person NAME on the hub's own machine"
+    if not (user or token_file or settings):
+        message = "no user is named: pass --token-file FILE, or --user NAME on the hub's machine"
         raise bad_input(message, "nobody_named")
-    ticket = _create_ticket(person, new_admin) if person else open_hub(url, token_file).dashboard_ticket()
+    ticket = _create_ticket(user, new_admin) if user else open_hub(url, token_file).dashboard_ticket()
     link = urljoin(url or (settings or load_hub_settings()).public_url or "", ticket.url)
     return CommandResult({"url": link, "ttl_s": ticket.ttl_s}, link)
 
 
-def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
+def _create_ticket(user: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.common.errors import Conflict, NotFound
@@ -48,7 +48,7 @@ def _create_ticket(person: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.web.access.audit_context import attempt_here, attempting
 
     settings, clock = load_hub_settings(), SystemClock()
-    name = "".join(filter(str.isprintable, person))[:80]
+    name = "".join(filter(str.isprintable, user))[:80]
     try:
         with (
             as_hub_user(settings),

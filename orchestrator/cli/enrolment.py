@@ -15,44 +15,45 @@ from orchestrator.cli.waiting import Wait, action_result
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
 
-app = CommandGroup(no_args_is_help=True, help="Networks on their way in.")
+app = CommandGroup(no_args_is_help=True, help="Invite networks and review their enrolments.")
 
 _HOUR_S = 3600
 
-NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment's number.")]
+NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]
 
 
 @app.result_command("invite")
 def invite(
     name: Annotated[str, typer.Option(help="The network's name.")],
     group: Annotated[
-        int, typer.Option(min=1, help="An unused number from 1, or a sister network's with its consent.")
+        int,
+        typer.Option(min=1, help="A new group ID (from 1), or an existing one whose owner has consented."),
     ],
-    out: Annotated[Path, typer.Option(help="The file to write the invite to; only you can read it.")],
+    out: Annotated[Path, typer.Option(help="New file for the invite, readable only by you.")],
     api: Hub,
-    lasts_h: Annotated[int, typer.Option(min=1, max=720, help="For how many hours it is good.")] = 72,
+    expires_in_h: Annotated[int, typer.Option(min=1, max=720, help="Hours until the invite expires.")] = 72,
 ) -> CommandResult:
     """Make an invite for one network; give the file to it by a way that others do not read."""
     from contracts.protocol.invite import Invite
 
     if out.exists():
-        raise bad_input(f"{out} exists already; an invite goes into a new file", "bad_file")
+        raise bad_input(f"{out} already exists; choose a new file for the invite", "bad_file")
     hub = load_hub_settings()
     if hub.public_url is None:
-        raise bad_input("the invite names the hub's address: set public_url in hub.toml", "bad_settings")
+        raise bad_input("an invite needs the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
-    letter = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
-    ttl_s = lasts_h * _HOUR_S
-    made = write_secret(
-        lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, letter.to_json_with_secret
+    template = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
+    ttl_s = expires_in_h * _HOUR_S
+    data = write_secret(
+        lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, template.to_json_with_secret
     )
-    return CommandResult(made, f"{out} holds the invite of {name}, good for {lasts_h} hours")
+    return CommandResult(data, f"wrote the invite for {name} to {out}; it expires in {expires_in_h} hours")
 
 
 @app.result_command("list")
 def list_enrolments(api: Hub) -> CommandResult:
     """List the networks that handed in a statement."""
-    return list_result(api.enrolments(), _format_enrolment, "no network has handed in a statement yet")
+    return list_result(api.enrolments(), _format_enrolment, "no enrolments found")
 
 
 @app.result_command("approve")
@@ -60,39 +61,37 @@ def approve(
     number: NumberArgument,
     api: Hub,
     check_number: Annotated[
-        str | None, typer.Option(help="The 30 digits that the network reads out.")
+        str | None, typer.Option(help="The 30-digit check number, which the network tells you out of band.")
     ] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
     """Draft the council's order that admits the network's node."""
     if (action := api.approve_enrolment(number, check_number).action) is None:
-        return CommandResult(
-            {"action": None}, f"enrolment {number} is approved; its node is admitted already"
-        )
+        return CommandResult({"action": None}, f"approved enrolment {number}; its node is already admitted")
     return action_result(api, api.action(action), wait_s)
 
 
 @app.result_command("refuse")
 def refuse(
     number: NumberArgument,
-    reason: Annotated[str, typer.Option(help="Why; the statement is kept with it.")],
+    reason: Annotated[str, typer.Option(help="The reason, stored with the enrolment.")],
     api: Hub,
 ) -> CommandResult:
     """Say no to a statement; the network needs another invite to come again."""
     refused = api.refuse_enrolment(number, reason)
-    return CommandResult({"enrolment": number, "status": refused.status}, f"enrolment {number} is refused")
+    return CommandResult({"enrolment": number, "status": refused.status}, f"refused enrolment {number}")
 
 
 @app.result_command("end")
 def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
     """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
     if (action := api.end_enrolment(number).action) is None:
-        return CommandResult({"action": None}, f"enrolment {number} is ended; its node is not admitted")
+        return CommandResult({"action": None}, f"ended enrolment {number}; its node is not admitted")
     return action_result(api, api.action(action), wait_s)
 
 
 def _format_enrolment(each: "EnrolmentResponse") -> str:
-    said = each.statement
-    flower = "with" if said.flower_key else "no"
-    words = f"{each.id}  {said.network}  account {said.node}, signing key {said.signer}"
-    return f"{words}, {flower} Flower key, certificate {said.certificate}: {each.status}"
+    statement = each.statement
+    flower = "with" if statement.flower_key else "no"
+    text = f"{each.id}  {statement.network}  account {statement.node}, signing key {statement.signer}"
+    return f"{text}, {flower} Flower key, certificate {statement.certificate}: {each.status}"

@@ -21,9 +21,11 @@ if TYPE_CHECKING:
 DeploymentOption = Annotated[
     Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="Your own copy of the deployment file.")
 ]
-RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC.")]
-PayerOption = Annotated[Path, typer.Option(help="The key of the account that pays; never the relayer's.")]
-TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, help="The task's number.")]
+RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")]
+PayerOption = Annotated[
+    Path, typer.Option(help="Key file of the paying account. Never use the relayer's key.")
+]
+TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, help="The task ID.")]
 
 
 @contextmanager
@@ -77,7 +79,7 @@ def parse_address(text: str) -> str:
 
     is_mistyped = address.is_checksum_formatted_address(text) and not address.is_checksum_address(text)
     if is_mistyped or not address.is_address(text):
-        raise bad_input(f"{text} is no address, or is mistyped", "bad_address")
+        raise bad_input(f"{text} is not a valid address, or its checksum is wrong", "bad_address")
     return address.to_checksum_address(text)
 
 

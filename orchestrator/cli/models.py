@@ -13,7 +13,7 @@ from orchestrator.cli.task_folder import build_task_folder, read_task_folder, up
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
 
-app = CommandGroup(no_args_is_help=True, help="The adapters that final rounds ended with, and base models.")
+app = CommandGroup(no_args_is_help=True, help="List trained adapters and manage task templates.")
 
 
 @app.result_command("list")
@@ -22,24 +22,28 @@ def list_models(api: Hub) -> CommandResult:
     return list_result(
         api.models(),
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
-        "no round is final yet",
+        "no adapters found: no round is final yet",
     )
 
 
-@app.result_command("offer")
+@app.result_command("add-template")
 def add_template(
     api: Hub,
-    model: Annotated[str | None, typer.Argument(help="hub:NAME, package:NAME or folder:NAME.")] = None,
-    model_cache: Annotated[Path, typer.Option(help="The folder of base models.")] = Path("models"),
-    rank: Annotated[int, typer.Option(min=1, help="Of the LoRA adapter.")] = 16,
-    max_tokens: Annotated[int | None, typer.Option(min=2, help="The most in a record; else 1,024.")] = None,
+    model: Annotated[
+        str | None, typer.Argument(help="The base model: hub:NAME, package:NAME or folder:NAME.")
+    ] = None,
+    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models.")] = Path("models"),
+    rank: Annotated[int, typer.Option(min=1, help="LoRA rank.")] = 16,
+    max_tokens: Annotated[
+        int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
+    ] = None,
     folder: Annotated[
-        Path | None, typer.Option(help="In place of MODEL: what `task init-adapter` wrote.")
+        Path | None, typer.Option(help="Output folder of `task init-adapter`, instead of MODEL.")
     ] = None,
 ) -> CommandResult:
     """Let admins choose a base model when they draft a task at the hub (needs an admin's token)."""
     if (model is None) == (folder is None):
-        raise bad_input("name either a model or --folder", "bad_usage")
+        raise bad_input("pass either MODEL or --folder", "bad_usage")
     with TemporaryDirectory() as temporary:
         folder = folder or Path(temporary)
         if model is not None:
@@ -52,25 +56,26 @@ def add_template(
             build_task_folder("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
         spec = read_task_folder(folder)
         upload_task(api, spec, folder)
-    made = api.put_task_template(spec.digest)
-    return CommandResult(made.model_dump(mode="json"), _format_template(made))
+    template = api.put_task_template(spec.digest)
+    return CommandResult(template.model_dump(mode="json"), _format_template(template))
 
 
-@app.result_command("offers")
+@app.result_command("list-templates")
 def list_templates(api: Hub) -> CommandResult:
     """List the base models that admins can choose."""
-    return list_result(api.task_templates(), _format_template, "no base model is offered yet")
+    return list_result(api.task_templates(), _format_template, "no task templates found")
 
 
-@app.result_command("withdraw")
+@app.result_command("remove-template")
 def remove_template(
-    api: Hub, digest: Annotated[str, typer.Argument(help="As `offers` lists it.")]
+    api: Hub,
+    digest: Annotated[str, typer.Argument(help="The template's digest, as `list-templates` shows it.")],
 ) -> CommandResult:
     """Take an offer off the list."""
     api.delete_task_template(digest)
-    return CommandResult({"offer": digest}, f"{digest} is offered no more")
+    return CommandResult({"template": digest}, f"removed task template {digest}")
 
 
-def _format_template(made: "TaskTemplateResponse") -> str:
-    rank = f" of rank {made.rank}" if made.rank else ""
-    return f"{made.offer}  {made.base_model}, {made.method}{rank}, at most {made.max_tokens} tokens"
+def _format_template(template: "TaskTemplateResponse") -> str:
+    rank = f" of rank {template.rank}" if template.rank else ""
+    return f"{template.offer}  {template.base_model}, {template.method}{rank}, at most {template.max_tokens} tokens"

@@ -9,18 +9,20 @@ from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(no_args_is_help=True, help="Networks' nodes.")
+app = CommandGroup(no_args_is_help=True, help="List and admit the networks' nodes.")
 
 
 @app.result_command("admit")
 def admit(
-    name: Annotated[str, typer.Option(help="A display name.")],
-    address: Annotated[str, typer.Option(help="The account that the node is known by for ever.")],
+    name: Annotated[str, typer.Option(help="Display name.")],
+    address: Annotated[str, typer.Option(help="The node's account address, its permanent identity.")],
     group: Annotated[
-        int, typer.Option(help="An unused number from 1, or a sister network's with its consent.")
+        int, typer.Option(help="A new group ID (from 1), or an existing one whose owner has consented.")
     ],
     api: Hub,
-    signer: Annotated[str | None, typer.Option(help="Its signing key's address; else the account's.")] = None,
+    signer: Annotated[
+        str | None, typer.Option(help="Address of its signing key. Default: --address.")
+    ] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
     """Draft the council's order that admits a node (needs an admin's token)."""
@@ -38,5 +40,5 @@ def list_nodes(api: Hub) -> CommandResult:
         lambda each: (
             f"{each.node}  {each.name or '-'}  group {each.group}" + ("" if each.admitted else ", dismissed")
         ),
-        "no node is admitted yet",
+        "no nodes found",
     )

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-app = CommandGroup(no_args_is_help=True, help="What the database knows of the chain.")
+app = CommandGroup(no_args_is_help=True, help="Check or rebuild the database's copy of the chain state.")
 
 _LEASE_HOLDER = "collegium projection rebuild"
 _MAX_SWAP_S = 120
@@ -37,10 +37,10 @@ def check(settings: HubSettings) -> CommandResult:
         difference, last = repair.first_difference()
         audit_local_operation(settings, "check_projection")
     if difference is not None:
-        message = f"{difference}; `collegium projection rebuild` mends it"
+        message = f"{difference}; run `collegium projection rebuild` to fix it"
         raise CommandError(message, code="projection_differs")
     return CommandResult(
-        {"block": last.number}, f"every row is what the chain says, up to block {last.number}"
+        {"block": last.number}, f"the projection matches the chain up to block {last.number}"
     )
 
 
@@ -50,7 +50,7 @@ def rebuild(
     scratch: Annotated[
         Path,
         typer.Option(
-            readable=False, help="A folder: what was read of the chain stays there until it is all."
+            readable=False, help="Folder for the temporary replica, from which an interrupted run resumes."
         ),
     ] = Path("."),
 ) -> CommandResult:
@@ -75,12 +75,12 @@ def rebuild(
             with attempting(attempt_here("rebuild_projection")):
                 last = repair.rebuild(AuditedDatabase(database, clock), lease)
         except LeaseLost as error:
-            message = f"{error}; nothing was changed, start it again"
+            message = f"{error}; nothing was changed, run the command again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
     with as_hub_user(settings):
         for file in scratch.glob(f"{replica_file.name}*"):
             file.unlink(missing_ok=True)
-    return CommandResult({"block": last.number}, f"the projection is built again, up to block {last.number}")
+    return CommandResult({"block": last.number}, f"rebuilt the projection up to block {last.number}")
 
 
 @contextmanager
@@ -98,7 +98,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
 
     if not os.access(replica_file.parent, os.W_OK, effective_ids=True):
         raise bad_input(
-            f"the hub's user cannot write to {replica_file.parent}: name a folder with --scratch",
+            f"the hub's user cannot write to {replica_file.parent}: pass another folder with --scratch",
             "no_scratch",
         )
     deployment = resolve_setting(settings.deployment)
@@ -111,7 +111,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
             database, Replica(replica, reader, SystemClock(), deployment.block, settings.confirmations)
         )
     except ChainError as error:
-        raise CommandError(f"{error}; start it again", code="chain_error") from error
+        raise CommandError(f"{error}; run the command again", code="chain_error") from error
     except OrchestratorError as error:
         raise CommandError(str(error), code=error.code) from error
     finally:
@@ -126,6 +126,6 @@ def _replica_name(settings: "Settings") -> str:
 
     from orchestrator.migrations.revision import revisions
 
-    told = f"{resolve_setting(settings.deployment).model_dump_json()} {settings.confirmations} {version('collegium')}"
-    told += f" {revisions()[-1]}"
-    return f"projection-{hashlib.sha256(told.encode()).hexdigest()[:12]}.sqlite3"
+    deployment = resolve_setting(settings.deployment).model_dump_json()
+    identity = f"{deployment} {settings.confirmations} {version('collegium')} {revisions()[-1]}"
+    return f"projection-{hashlib.sha256(identity.encode()).hexdigest()[:12]}.sqlite3"

@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from contracts.api.ledger import FaultResponse, PointsResponse
     from contracts.api.rounds import RoundResponse
 
-app = CommandGroup(no_args_is_help=True, help="Rounds of a task.")
+app = CommandGroup(no_args_is_help=True, help="Watch rounds, and list their points and faults.")
 
-TaskFilter = Annotated[int | None, typer.Option(min=1, help="Only of this task.")]
+TaskFilter = Annotated[int | None, typer.Option(min=1, help="Filter by task ID.")]
 _ENDED_STATUSES = ("finished", "cancelled")
 
 
 @app.result_command("points")
 def points(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List what each node earned or lost in each round."""
-    return list_result(api.points(task=task), _format_points, "nobody has points yet")
+    return list_result(api.points(task=task), _format_points, "no points found")
 
 
 def _format_points(each: "PointsResponse") -> str:
@@ -37,7 +37,7 @@ def _format_points(each: "PointsResponse") -> str:
 @app.result_command("faults")
 def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
     """List the faults, and their fines where there is money."""
-    return list_result(api.faults(task=task), _format_fault, "nobody has a fault")
+    return list_result(api.faults(task=task), _format_fault, "no faults found")
 
 
 def _format_fault(each: "FaultResponse") -> str:
@@ -48,12 +48,12 @@ def _format_fault(each: "FaultResponse") -> str:
 
 @app.result_command("watch")
 def watch(
-    task: Annotated[int, typer.Option(help="The task's number.")],
+    task: Annotated[int, typer.Option(help="The task ID.")],
     api: Hub,
     round_number: Annotated[
-        int | None, typer.Option("--round", help="Watch one round; else all that the task has left.")
+        int | None, typer.Option("--round", help="Watch only this round. Default: until the task ends.")
     ] = None,
-    timeout_s: Annotated[float, typer.Option(help="When to give up.")] = 86_400.0,
+    timeout_s: Annotated[float, typer.Option(help="Timeout in seconds.")] = 86_400.0,
 ) -> CommandResult:
     """Say every change of phase until the round, or the task, is over.
 
@@ -74,21 +74,21 @@ def _wait_for_rounds(
     api: "Client", task: int, round_number: int | None, timeout_s: float
 ) -> "list[RoundResponse]":
     """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
-    said: dict[int, Phase] = {}
+    last_phase: dict[int, Phase] = {}
     for events in api.follow(for_s=timeout_s):
         if events and all(event.task not in (None, task) for event in events):
             continue
         watched = [each for each in api.rounds(task) if round_number in (None, each.round)]
         for each in watched:
-            if said.get(each.round) != each.phase:
-                said[each.round] = each.phase
+            if last_phase.get(each.round) != each.phase:
+                last_phase[each.round] = each.phase
                 print_status(_format_round(each))
         closed = [each for each in watched if each.phase.closed]
         # A cancelled task ends before its last round.
         is_over = bool(closed) if round_number is not None else api.task(task).status in _ENDED_STATUSES
         if is_over:
             return closed
-    raise timeout_error("watching", timeout_s)
+    raise timeout_error(f"the rounds of task {task}", timeout_s)
 
 
 def _format_round(each: "RoundResponse") -> str:

@@ -24,11 +24,11 @@ _RESERVED_FILE_DESCRIPTORS = 256
 def _export_path(variable: str, file: Path | None) -> None:
     """In the environment, while the command runs: the processes that it starts read that too."""
     if file is not None:
-        before = os.environ.get(variable)
+        previous = os.environ.get(variable)
         os.environ[variable] = str(file.absolute())
         undo = (
-            partial(os.environ.update, {variable: before})
-            if before
+            partial(os.environ.update, {variable: previous})
+            if previous
             else partial(os.environ.pop, variable, "")
         )
         click.get_current_context().call_on_close(undo)
@@ -45,7 +45,7 @@ def trust_ca_file(settings: "Settings") -> "Settings":
     return settings
 
 
-_CONFIG_HELP = "The hub's settings; else COLLEGIUM_CONFIG, else /etc/collegium/hub.toml."
+_CONFIG_HELP = "The hub's settings file. Default: COLLEGIUM_CONFIG, then /etc/collegium/hub.toml."
 ConfigOption = Annotated[Path | None, typer.Option("--config", callback=_use_config, help=_CONFIG_HELP)]
 
 
@@ -66,14 +66,14 @@ def serve(_config: ConfigOption = None) -> None:
     resolve_setting(settings.deployment)
     resolve_setting(settings.app_options)
     require_schema(settings)
-    most = min(MAX_CONNECTIONS, _raise_open_file_limit() - _RESERVED_FILE_DESCRIPTORS)
+    limit = min(MAX_CONNECTIONS, _raise_open_file_limit() - _RESERVED_FILE_DESCRIPTORS)
     proxies = resolve_setting(settings.proxies)
     app = create_app_from_environment()
     uvicorn.run(
         app,
         host=settings.host,
         port=settings.port,
-        http=Connections(most, proxies).protocol,  # type: ignore[arg-type]
+        http=Connections(limit, proxies).protocol,  # type: ignore[arg-type]
         # The app sets up the log of the whole process.
         log_config=None,
         access_log=False,
@@ -91,9 +91,9 @@ def _raise_open_file_limit() -> int:
     """Use all the file descriptors that the system allows; how many."""
     import resource
 
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    return sys.maxsize if most == resource.RLIM_INFINITY else most
+    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    return sys.maxsize if limit == resource.RLIM_INFINITY else limit
 
 
 @contextmanager
@@ -114,7 +114,7 @@ def restore_marker(settings: "Settings") -> Path:
 def require_no_restore(settings: "Settings") -> None:
     """Refuse to work on half a restore. Raises CommandError."""
     if restore_marker(settings).exists():
-        raise bad_input("a restore has not ended: run `collegium hub restore` again", "restoring")
+        raise bad_input("a restore is incomplete: run `collegium hub restore` again", "restoring")
 
 
 def become_hub_user() -> "Settings":
@@ -164,7 +164,7 @@ def require_hardened_settings(settings: "Settings") -> None:
     from orchestrator.production_checks import weaknesses
 
     if found := weaknesses(settings):
-        raise bad_input("; ".join(found) + " (the mode `development` takes them all)", "weak_settings")
+        raise bad_input("; ".join(found) + " (allowed only in `development` mode)", "weak_settings")
 
 
 def require_schema(settings: "Settings") -> None:
@@ -173,12 +173,12 @@ def require_schema(settings: "Settings") -> None:
     from orchestrator.migrations.revision import is_migrated
 
     if settings_file() is None and "database_url" not in settings.model_fields_set:
-        message = f"this machine has no {DEFAULT_FILE}: name the hub's settings with --config FILE"
+        message = f"{DEFAULT_FILE} does not exist: pass the hub's settings with --config FILE"
         raise bad_input(message, "no_settings")
     with translate_database_errors():
         has_schema = is_migrated(settings.database_url)
     if not has_schema:
-        message = "the database does not have the schema of this version; run `collegium hub upgrade`"
+        message = "the database schema does not match this version; run `collegium hub upgrade`"
         raise bad_input(message, "not_migrated")
 
 
@@ -195,24 +195,22 @@ def translate_database_errors() -> Iterator[None]:
     except UnknownSchema as error:
         raise bad_input(str(error), "unknown_schema") from error
     except ArgumentError as error:
-        raise bad_input(
-            "database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings"
-        ) from error
+        raise bad_input("database_url must be sqlite:///FILE or postgresql://…", "bad_settings") from error
     except (SQLAlchemyError, RecordsUnavailable) as error:
         cause = error if isinstance(error, DBAPIError) else error.__cause__
-        said = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
+        reason = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
         raise CommandError(
-            f"the database: {said}; check database_url in hub.toml", code="database"
+            f"database error: {reason}; check database_url in hub.toml", code="database"
         ) from error
 
 
-def resolve_setting(work: Callable[[], Result]) -> Result:
+def resolve_setting(load: Callable[[], Result]) -> Result:
     """Do some work whose errors are the operator's settings."""
     from collegium.chain.key_file import ChainKeyError
     from contracts.errors import ProtocolError
     from orchestrator.settings import SettingsError
 
     try:
-        return work()
+        return load()
     except (SettingsError, ProtocolError, ChainKeyError) as error:
         raise bad_input(str(error), "bad_settings") from error

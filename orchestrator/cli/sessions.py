@@ -10,28 +10,28 @@ from orchestrator.cli.client import Hub
 if TYPE_CHECKING:
     from contracts.api.identity import SessionResponse
 
-app = CommandGroup(no_args_is_help=True, help="Browsers that are signed in at the dashboard.")
+app = CommandGroup(no_args_is_help=True, help="List and end dashboard sessions.")
 
 
 @app.result_command("list")
 def list_sessions(api: Hub) -> CommandResult:
     """List the browsers that are signed in (needs an admin's or an auditor's token)."""
-    return list_result(api.sessions(), _format_session, "nobody is signed in")
+    return list_result(api.sessions(), _format_session, "no active sessions")
 
 
 @app.result_command("end")
 def end(
-    number: Annotated[int, typer.Option("--session", min=1, help="The session's number, as listed.")],
+    number: Annotated[int, typer.Option("--session", min=1, help="The session ID, as `list` shows it.")],
     api: Hub,
 ) -> CommandResult:
     """Sign a browser out at once (needs an admin's token)."""
     api.end_session(number)
-    return CommandResult({"session": number}, f"session {number} is ended")
+    return CommandResult({"session": number}, f"ended session {number}")
 
 
-def _format_session(each: "SessionResponse") -> str:
+def _format_session(session: "SessionResponse") -> str:
     from datetime import UTC, datetime
 
-    ends = datetime.fromtimestamp(each.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    node = f" of {each.node}" if each.node else ""
-    return f"{each.session}  {each.name}: {each.role}{node}, until {ends}"
+    expires = datetime.fromtimestamp(session.expires_unix_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    node = f" of {session.node}" if session.node else ""
+    return f"{session.session}  {session.name}: {session.role}{node}, expires {expires}"

@@ -32,7 +32,7 @@ def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | Non
     try:
         entry = pwd.getpwnam(settings.user + suffix)
     except KeyError:
-        message = f"this machine has no user {settings.user}{suffix}: run `collegium hub init` as root"
+        message = f"the system user {settings.user}{suffix} does not exist: run `collegium hub init` as root"
         raise bad_input(message, "no_user") from None
     return SystemUser(entry.pw_name, entry.pw_uid, entry.pw_gid)
 

@@ -12,34 +12,42 @@ from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file
 from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 from orchestrator.cli.waiting import Wait, action_result
 
-app = CommandGroup(no_args_is_help=True, help="Tasks: one model, fine-tuned over a number of rounds.")
+app = CommandGroup(
+    no_args_is_help=True, help="Manage tasks. A task fine-tunes one model over several rounds."
+)
 
 
 @app.result_command("create")
 def create(
     api: Hub,
-    folder: Annotated[Path, typer.Option(help="With task.json and adapter.safetensors.")],
+    folder: Annotated[Path, typer.Option(help="Folder with task.json and adapter.safetensors.")],
     draft: Annotated[
-        Path | None, typer.Option(help="First make them of this, as `init-adapter` does.")
+        Path | None, typer.Option(help="First build --folder from this draft, as `init-adapter` does.")
     ] = None,
-    model_cache: Annotated[Path, typer.Option(help="With --draft: the base models.")] = Path("models"),
-    terms: Annotated[Path | None, typer.Option(help="Terms (JSON) that differ from the usual ones.")] = None,
-    term: Annotated[list[str] | None, typer.Option(help="One such as NAME=VALUE: rounds=3.")] = None,
-    name: Annotated[str | None, typer.Option(help="A display name; else the spec's.")] = None,
+    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models, for --draft.")] = Path(
+        "models"
+    ),
+    terms: Annotated[
+        Path | None, typer.Option(help="JSON file with terms that override the defaults.")
+    ] = None,
+    term: Annotated[
+        list[str] | None, typer.Option(help="Override one term as NAME=VALUE, e.g. rounds=3. Repeatable.")
+    ] = None,
+    name: Annotated[str | None, typer.Option(help="Display name. Default: the name in the spec.")] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
     """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
     from contracts.protocol.terms import DEFAULT_TERMS, Terms, parse_term_assignments
 
-    chosen = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
+    values = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     if draft is not None:
         build_task_folder("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
     spec = read_task_folder(folder)
-    whole = Terms.parse(
-        chosen | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
+    task_terms = Terms.parse(
+        values | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
     )
     upload_task(api, spec, folder)
-    return action_result(api, api.create_task(name=name or spec.name, terms=whole), wait_s)
+    return action_result(api, api.create_task(name=name or spec.name, terms=task_terms), wait_s)
 
 
 @app.result_command("list")
@@ -51,25 +59,25 @@ def list_tasks(api: Hub) -> CommandResult:
             f"{each.task}  {each.name or '-'}: {each.status}, {each.rounds_played} of {each.terms.rounds} "
             f"rounds, {len(each.approved)} nodes approve"
         ),
-        "there is no task yet",
+        "no tasks found",
     )
 
 
 @app.result_command("evidence")
 def evidence(
-    api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip.")]
+    api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip file to write.")]
 ) -> CommandResult:
     """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
     with translate_file_errors(out), atomic_writer(out) as file:
         api.export_evidence(number, file)
     return CommandResult(
-        {"file": str(out)}, f"the evidence of task {number} is in {out}; its README says more"
+        {"file": str(out)}, f"wrote the evidence bundle of task {number} to {out}; see the README in it"
     )
 
 
-@app.command("cancel", help="Draft the order to end a task for good, after its open round if there is one.")
-@app.command("unpause", help="Draft the order to let a paused task open rounds again.")
-@app.command("pause", help="Draft the order to abort the open round, without faults, and open no other.")
+@app.command("cancel", help="Draft an action that ends a task permanently, after any open round.")
+@app.command("unpause", help="Draft an action that resumes a paused task.")
+@app.command("pause", help="Draft an action that pauses a task and aborts its open round without faults.")
 @result_command
 def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> CommandResult:
     """Draft the order that the command is named after."""

@@ -19,9 +19,9 @@ _INITIAL_ADAPTER = "adapter.safetensors"
 def build_task_folder(*arguments: str | Path) -> None:
     """Have ``tier_local`` write such a folder, in a process of its own. Raises CommandError."""
     if find_spec("peft") is None:
-        raise bad_input("this needs the base model: install collegium[hospital] here", "bad_usage")
+        raise bad_input("loading a base model needs PEFT: pip install 'collegium[hospital]'", "bad_usage")
     if subprocess.call([sys.executable, "-P", "-m", "tier_local", *arguments]) != 0:
-        raise bad_input("no task was made, for the reason above", "bad_draft")
+        raise bad_input("could not build the task; see the error above", "bad_draft")
 
 
 def read_task_folder(folder: Path) -> "TaskSpec":
@@ -29,13 +29,11 @@ def read_task_folder(folder: Path) -> "TaskSpec":
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
-    spec, initial_adapter = (
-        TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES)),
-        folder / _INITIAL_ADAPTER,
-    )
+    spec = TaskSpec.parse(read_file(folder / "task.json", MAX_SPEC_BYTES))
+    initial_adapter = folder / _INITIAL_ADAPTER
     with translate_file_errors(initial_adapter):
         if sha256_digest(initial_adapter.read_bytes()) != spec.initial_adapter_digest:
-            message = f"{initial_adapter} does not have the digest that the spec names, {spec.initial_adapter_digest}"
+            message = f"{initial_adapter} does not match the spec's digest {spec.initial_adapter_digest}"
             raise bad_input(message, "digest_mismatch")
     return spec
 

@@ -12,10 +12,10 @@ if TYPE_CHECKING:
     from collegium.client.api import Client
     from contracts.api.council import GovernanceActionResponse
 
-_POLL_S = 0.25
+_POLL_INTERVAL_S = 0.25
 
-WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until the order is signed and executed.")]
-TimeoutOption = Annotated[float, typer.Option("--timeout-s", help="How long --wait waits.")]
+WaitOption = Annotated[bool, typer.Option("--wait", help="Wait until the action is signed and executed.")]
+TimeoutOption = Annotated[float, typer.Option("--timeout-s", help="Timeout of --wait, in seconds.")]
 
 
 def _wait_s(wait: WaitOption = False, timeout_s: TimeoutOption = 600.0) -> float | None:
@@ -27,21 +27,21 @@ Wait = Annotated[float | None, _wait_s]
 
 def timeout_error(what: str, timeout_s: float) -> CommandError:
     """What a command says that waited for too long."""
-    message = f"{what} took more than {timeout_s:.0f} s"
+    message = f"timed out after {timeout_s:.0f} s waiting for {what}"
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-def action_line(answer: "GovernanceActionResponse") -> str:
+def action_line(response: "GovernanceActionResponse") -> str:
     """Where an order stands, and what it does; digest and words are made here, not by the hub."""
     from contracts.sanitize import sanitize_excerpt
 
-    action = answer.file.action
-    more = {
-        "waiting": f", {len(answer.signed)} of {answer.threshold} signatures",
-        "refused": f" by the chain ({sanitize_excerpt(answer.error or '')})",
-        "executed": f", task {answer.task}" if answer.task else "",
+    action = response.file.action
+    details = {
+        "waiting": f", {len(response.signed)} of {response.threshold} signatures",
+        "refused": f" by the chain ({sanitize_excerpt(response.error or '')})",
+        "executed": f", task {response.task}" if response.task else "",
     }
-    return f"{action.digest}  {answer.status}{more.get(answer.status, '')}: {action.describe()[0]}"
+    return f"{action.digest}  {response.status}{details.get(response.status, '')}: {action.describe()[0]}"
 
 
 def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> CommandResult:
@@ -51,13 +51,15 @@ def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: flo
         CommandError: it is refused or expired (exit code 3), or not executed in time (4).
     """
     if action.status == "waiting":
-        print_status(f"members sign it: collegium council approve {action.action} --key-file FILE")
+        print_status(
+            f"council members can sign it with: collegium council approve {action.action} --key-file FILE"
+        )
     if wait_s is not None:
         deadline_s = monotonic() + wait_s
         while action.status in ("waiting", "sending"):
             if monotonic() >= deadline_s:
-                raise timeout_error(f"order {action.action}", wait_s)
-            sleep(_POLL_S)
+                raise timeout_error(f"action {action.action}", wait_s)
+            sleep(_POLL_INTERVAL_S)
             action = api.action(action.action)
     if action.status in ("refused", "expired"):
         raise CommandError(action_line(action), code=action.status, exit_code=ExitCode.REFUSED)

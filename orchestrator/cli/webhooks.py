@@ -13,25 +13,28 @@ from orchestrator.cli.tokens import write_secret
 if TYPE_CHECKING:
     from contracts.api.events import DeliveryResponse
 
-app = CommandGroup(no_args_is_help=True, help="Webhooks: receivers that are told of what happens.")
+app = CommandGroup(no_args_is_help=True, help="Manage webhooks and inspect their deliveries.")
 
-NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook's number.")]
+NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook ID.")]
 
 
 @app.result_command("create")
 def create(
-    receiver: Annotated[str, typer.Option(help="Where to post to: https://…, at a public address.")],
-    secret_file: Annotated[Path, typer.Option(help="A new file for the secret, which is shown only once.")],
+    receiver: Annotated[str, typer.Option(help="Public HTTPS URL that receives the events.")],
+    secret_file: Annotated[
+        Path, typer.Option(help="New file for the signing secret, which is issued only once.")
+    ],
     api: Hub,
     kind: Annotated[
-        list[str] | None, typer.Option(help="A kind of events, or round.* for a family; several times.")
+        list[str] | None,
+        typer.Option(help="Event kind to deliver, or a pattern such as round.*. Repeatable."),
     ] = None,
 ) -> CommandResult:
     """Tell a receiver of what happens from now on (needs an admin's token)."""
     if secret_file.exists():
-        raise bad_input(f"{secret_file} exists already; a secret goes into a new file", "file_exists")
-    made = write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
-    return CommandResult(made, f"webhook {made['id']} is made; its secret is in {secret_file}")
+        raise bad_input(f"{secret_file} already exists; choose a new file for the secret", "file_exists")
+    data = write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
+    return CommandResult(data, f"created webhook {data['id']}; its secret is in {secret_file}")
 
 
 @app.result_command("list")
@@ -39,8 +42,8 @@ def list_webhooks(api: Hub) -> CommandResult:
     """List the webhooks (needs an admin's token)."""
     return list_result(
         api.webhooks(),
-        lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'everything'}",
-        "there are no webhooks",
+        lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'all events'}",
+        "no webhooks found",
     )
 
 
@@ -48,28 +51,30 @@ def list_webhooks(api: Hub) -> CommandResult:
 def delete(number: NumberOption, api: Hub) -> CommandResult:
     """Tell a receiver nothing more (needs an admin's token)."""
     api.delete_webhook(number)
-    return CommandResult({"webhook": number}, f"webhook {number} is gone")
+    return CommandResult({"webhook": number}, f"deleted webhook {number}")
 
 
 @app.result_command("deliveries")
 def deliveries(
-    number: NumberOption, api: Hub, most: Annotated[int, typer.Option(min=1, help="How many to list.")] = 50
+    number: NumberOption,
+    api: Hub,
+    limit: Annotated[int, typer.Option(min=1, help="Maximum number to list.")] = 50,
 ) -> CommandResult:
     """List a webhook's newest deliveries (needs an admin's token)."""
-    return list_result(islice(api.deliveries(number), most), _format_delivery, "nothing was delivered yet")
+    return list_result(islice(api.deliveries(number), limit), _format_delivery, "no deliveries found")
 
 
 @app.result_command("replay")
 def replay(
     number: NumberOption,
-    delivery: Annotated[int, typer.Option(min=1, help="The delivery's number.")],
+    delivery: Annotated[int, typer.Option(min=1, help="The delivery ID.")],
     api: Hub,
 ) -> CommandResult:
     """Deliver once more, under the same message id (needs an admin's token)."""
-    again = api.replay_delivery(number, delivery)
-    return CommandResult(again.model_dump(mode="json"), f"delivery {delivery} will be tried again")
+    replayed = api.replay_delivery(number, delivery)
+    return CommandResult(replayed.model_dump(mode="json"), f"delivery {delivery} will be retried")
 
 
 def _format_delivery(each: "DeliveryResponse") -> str:
-    said = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
-    return said if each.error is None else f"{said}: {each.error}"
+    line = f"delivery {each.id}  event {each.event}  {each.status} after {each.attempts} attempts"
+    return line if each.error is None else f"{line}: {each.error}"

@@ -125,7 +125,7 @@ def whole(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 @pytest.fixture(scope="module")
 def admin(whole: Consortium) -> Page:
-    """The first one gets a link as `collegium dashboard-link --person` makes it."""
+    """The first one gets a link as `collegium dashboard-link --user` makes it."""
     return whole.with_passkey(
         PeopleService(whole.hub.database, whole.hub.clock).link_from_here("Ada", is_new_admin=True).url
     )

@@ -127,7 +127,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
     anvil.give_gas(world.lane.sender)
     world.execute_action(Admit(node=node, signer=node, group=1))
-    hub.done("dashboard-link", "--person", "Ada", "--new-admin")
+    hub.done("dashboard-link", "--user", "Ada", "--new-admin")
     with worker_of(hub) as worker:
         worker.indexer.run_once()
         with worker.outbox.database.write() as unit:
@@ -145,7 +145,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
         assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
         with pytest.raises(NotAllowed):
             require_not_dismissed(unit, node)
-    hub.done("dashboard-link", "--person", "Ada")
+    hub.done("dashboard-link", "--user", "Ada")
 
 
 def _die(*_: object) -> None:

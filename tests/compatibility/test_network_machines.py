@@ -268,13 +268,13 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     )
     approve = ("node", "approve", "--task", consortium.carry_out(action["action"]).task, "--yes")
     assert "FAILED nord: training and voting: policy rule tasks" in at_node.says(*approve, exit_code=3)
-    at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama", exit_code=3)
+    at_site.says("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
     at_site.says("hospital", "approve", offered["digest"], "--yes")
     said = at_node.says(*approve, exit_code=3)
     assert "FAILED nord: training and voting: the base model is missing" in said
-    assert "fetch-model --at FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
-    at_site.says("hospital", "fetch-model", "--at", tmp_path / "random-llama")
+    assert "fetch-model --path FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
+    at_site.says("hospital", "fetch-model", "--path", tmp_path / "random-llama")
     assert "ok     trial round" in at_site.says("hospital", "doctor")
     assert "ok     nord: it would train and vote" in at_node.says(*approve)
 

@@ -164,7 +164,7 @@ def approve(whole: Consortium, network: str) -> None:
         assert "the base model is missing" in said
         for number in (1, 2):
             hospital = site(whole, network, number)
-            hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --at {MODEL}")
+            hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --path {MODEL}")
     node.step("node approves", typed="yes\n")
     assert "trial round" in site(whole, network, 1).step("hospital doctor")
 

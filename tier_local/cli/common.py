@@ -19,4 +19,4 @@ def handle_errors(as_json: bool) -> Iterator[None]:
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise
-        fail(ExitCode.FAILED, f"this machine has too little memory for it; {REDUCE_MEMORY_HINT}", as_json)
+        fail(ExitCode.FAILED, f"out of memory; {REDUCE_MEMORY_HINT}", as_json)

@@ -9,7 +9,7 @@ from tier_local.cli.policy import egress_app, policy_app
 from tier_local.cli.trained import trained_app
 
 app = typer.Typer(
-    help="On this machine alone: records, base models, trained adapters; a policy and what left.",
+    help="Check data, train, evaluate and export on this machine; inspect a policy and the egress log.",
     add_completion=False,
     no_args_is_help=True,
 )

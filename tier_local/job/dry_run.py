@@ -46,7 +46,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         try:
             encoded = check_records(site, assignment, enforcer)
         except ModelNotFoundError:
-            at = " --at FOLDER" if spec.base_model.source.kind == "folder" else ""
+            at = " --path FOLDER" if spec.base_model.source.kind == "folder" else ""
             problem = f"{spec.base_model.source} is not in {site.model_cache}"
             yield failed("base model", f"{problem}: run `collegium hospital fetch-model{at}`")
             return

@@ -226,7 +226,7 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
     if not model_cache.model_path(spec.digest, hospital.model_cache).is_dir():
         if (spec.source.kind == "folder") != (at is not None):
             how = "get that folder from the task's author, and name it with" if at is None else "leave out"
-            raise InvalidInputError(f"the task's base model is {spec.source}: {how} --at")
+            raise InvalidInputError(f"the task's base model is {spec.source}: {how} --path")
         if (found := model_cache.add(spec.source, hospital.model_cache, at)) != spec.digest:
             raise InvalidInputError(
                 f"the model's digest ({found}) differs from the task's ({spec.digest}): remove "

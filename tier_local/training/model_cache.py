@@ -108,7 +108,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
             raise InvalidInputError(
                 (
                     f"{source} already names another model in {cache}; add this one under a new name: collegium "
-                    f"local model add folder:NAME --at {folder} --model-cache {cache}"
+                    f"local model add folder:NAME --path {folder} --model-cache {cache}"
                 )
             )
         atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
@@ -202,7 +202,7 @@ def _add_atomically(populate: Callable[[Path], None], cache: Path) -> str:
 
 
 def _add_command(source: Source, cache: Path) -> str:
-    at = " --at FOLDER" if isinstance(source, FolderSource) else ""
+    at = " --path FOLDER" if isinstance(source, FolderSource) else ""
     return f"collegium local model add {source}{at} --model-cache {cache}"
 
 

@@ -50,7 +50,7 @@ def fetch(source: Source, folder: Path | None, target: Path) -> None:
         case FolderSource():
             if folder is None:
                 raise InvalidInputError(
-                    f"the path of {source} on this machine is unknown; pass it with --at FOLDER"
+                    f"the path of {source} on this machine is unknown; pass it with --path FOLDER"
                 )
             copy_model(folder, target)
         case HubSource():

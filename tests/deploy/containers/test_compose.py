@@ -185,7 +185,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
             f"cp -r {model} {site.home}/task/task.json hospital/\n"
             "chmod -R a+rX hospital/random-llama hospital/task.json\n"
             "collegium hospital approve --task task.json --yes\n"
-            f"collegium hospital fetch-model --task task.json --at random-llama\n"
+            f"collegium hospital fetch-model --task task.json --path random-llama\n"
             f"collegium node approve --task 1 --yes"
         )
 

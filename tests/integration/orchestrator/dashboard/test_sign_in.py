@@ -248,12 +248,12 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     assert "nobody_named" in CliRunner().invoke(collegium, order).stdout
     (empty := tmp_path / "empty").mkdir()
     monkeypatch.chdir(empty)
-    assert "--config FILE" in CliRunner().invoke(collegium, [*order, "--person", "ada"]).stdout
+    assert "--config FILE" in CliRunner().invoke(collegium, [*order, "--user", "ada"]).stdout
     assert list(empty.iterdir()) == []
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/elsewhere.sqlite3")
-    assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--person", "ada"]).stdout
+    assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--user", "ada"]).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
-    order += ["--person", "ada\n" + "x" * 200]
+    order += ["--user", "ada\n" + "x" * 200]
     assert "--new-admin makes an admin" in CliRunner().invoke(collegium, order).stdout
     link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
     story.time_unix_s = int(time.time())

@@ -125,7 +125,7 @@ def test_a_file_without_a_usable_record_is_refused(
     missing = collegium(tmp_path, *check, "--model-cache", "none")
     assert missing.returncode == 2
     assert "collegium local model add folder:tiny" in missing.stderr
-    added = collegium(tmp_path, "local", "model", "add", "folder:tiny", "--at", model, *cache)
+    added = collegium(tmp_path, "local", "model", "add", "folder:tiny", "--path", model, *cache)
     assert added.returncode == 0, added.stderr
     refused = collegium(tmp_path, *check, *cache)
     assert refused.returncode == 2

@@ -96,7 +96,9 @@ def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
 
 def test_a_model_that_is_not_there_is_refused_with_the_command_that_gets_it(cache: Path) -> None:
     wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
-    with pytest.raises(InvalidInputError, match="collegium local model add folder:random-llama --at FOLDER"):
+    with pytest.raises(
+        InvalidInputError, match="collegium local model add folder:random-llama --path FOLDER"
+    ):
         model_cache.find(wanted, cache)
 
 
