@@ -1,4 +1,4 @@
-"""``python -m tier_local``."""
+"""`python -m tier_local`: the job commands, as the subprocess that a node starts."""
 
 import argparse
 import signal
@@ -20,7 +20,7 @@ def _follow_parent() -> None:
 
 
 if __name__ == "__main__":
-    # Before the imports of the rest, which take a second: a parent that dies meanwhile leaves no orphan.
+    # Before the slow imports, so that a parent that dies during them leaves no orphan.
     _follow_parent()
     from tier_local.cli.jobs import app
 

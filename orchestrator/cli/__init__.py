@@ -1,1 +1,4 @@
-"""The sub-commands of `collegium`; everything slow is imported when a command runs, not with it."""
+"""The hub's `collegium` subcommands.
+
+Heavy dependencies are imported inside the commands, so that API clients work without the `hub` extra.
+"""

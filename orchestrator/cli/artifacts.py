@@ -1,4 +1,4 @@
-"""``collegium artifacts …``: files to and from the hub."""
+"""`collegium artifacts`: upload files to the hub and download them by digest."""
 
 from pathlib import Path
 from typing import Annotated
@@ -14,7 +14,7 @@ app = CommandGroup(no_args_is_help=True, help="Upload and download adapters, rep
 
 @app.result_command("put")
 def put(file: Annotated[Path, typer.Option(help="The file to upload.")], api: Hub) -> CommandResult:
-    """Store a file under its digest; an upload that broke off goes on where it stopped."""
+    """Upload a file under its SHA-256 digest. An interrupted upload resumes."""
     import hashlib
 
     with translate_file_errors(file):
@@ -30,7 +30,7 @@ def get(
     out: Annotated[Path, typer.Option(help="The file to write.")],
     api: Hub,
 ) -> CommandResult:
-    """Write an artifact to a file, which appears when it is whole and has the digest."""
+    """Download an artifact. The file appears only after its digest has been verified."""
     with translate_file_errors(out):
         api.download(digest, out)
     return CommandResult({"digest": digest, "file": str(out)}, f"downloaded {digest} to {out}")

@@ -1,4 +1,4 @@
-"""``collegium audit …``: take the audit log away, and find out whether anybody changed it."""
+"""`collegium audit`: export the audit log and check it for tampering."""
 
 import tempfile
 from contextlib import closing
@@ -33,7 +33,7 @@ def export(
     from_database: DatabaseOption = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Write the whole log into a file, which `collegium audit verify` reads anywhere."""
+    """Export the whole audit log to a file that `collegium audit verify` can check on any machine."""
     with translate_file_errors(out):
         with atomic_writer(out) as file:
             _write_log(file, url, token_file, from_database)
@@ -65,16 +65,17 @@ def verify(
     ] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Recompute every hash, and every root on chain; name each row that is not as it was written.
+    """Verify the log's hash chain and its on-chain Merkle roots, and report every altered row.
 
-    Exit code: 0 all rows are as written, 1 something is not, 2 it cannot be checked, 3 rows were lost in a
-    restore. Without --rpc-url and --deployment, who rewrote the whole log is not found out.
+    Without --rpc-url and --deployment, a rewrite of the entire log cannot be detected.
+
+    Exit codes: 0 intact, 1 tampered with, 2 cannot be checked, 3 rows were lost in a restore.
     """
     from contracts.audit.integrity import check_log, recorded_gaps
 
     if file is None and url is None and (settings := load_local_settings()) is not None:
         rpc_url, deployment = rpc_url or settings.rpc_url, deployment or settings.deployment_file
-    # The chain first: what is anchored meanwhile is of rows that a log read before would not have yet.
+    # Read the chain first. Otherwise an epoch anchored in between would cover rows that were not read.
     epochs = (
         None
         if rpc_url is None or deployment is None
@@ -89,7 +90,7 @@ def verify(
         raise CommandError(f"{findings[0].sentence}{more}", code="tampered", exit_code=ExitCode.FAILED)
     gaps = recorded_gaps(rows, epochs or ())
     for gap in gaps:
-        # Whoever holds the database can drop rows and call it a restore.
+        # Require explicit acceptance: anyone with database access can drop rows and claim a restore.
         if (row_range := f"{gap.first}-{gap.last}") not in (accept_gap or ()):
             message = f"{gap.sentence}, then add --accept-gap {row_range}"
             raise CommandError(message, code="gap", exit_code=ExitCode.REFUSED)

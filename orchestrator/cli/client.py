@@ -1,4 +1,4 @@
-"""The hub as commands see it: an address and a token file, asked for in the same way by every command."""
+"""The `--url` and `--token-file` options, and the API client that commands build from them."""
 
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -26,24 +26,34 @@ TokenFileOption = Annotated[
 
 
 def load_local_settings() -> "Settings | None":
-    """The settings of the hub on this machine; None where there is none. Raises CommandError."""
+    """Load the settings of the hub on this machine, or return None if there is no settings file."""
     return None if settings_file() is None else load_hub_settings()
 
 
 def open_hub(
     url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
 ) -> "Client":
-    """A session with a hub; with this machine's as its admin, unless one is named. Raises CommandError."""
+    """Create an API client for the given hub, or for the hub on this machine.
+
+    Args:
+        url: The hub's URL. Defaults to the hub on this machine.
+        token_file: File with an API token. If `url` is None too, defaults to the local hub's admin token.
+        _config: The `--config` option, which takes effect through its callback.
+
+    Raises:
+        CommandError: No hub is configured, or the token file is unreadable or invalid.
+    """
     from collegium.client.api import Client
 
     reader: AbstractContextManager[None] = nullcontext()
-    # The admin's token goes to no address that somebody names.
+    # Never send the admin token to a URL from the command line or the environment.
     if url is None and (settings := load_local_settings()) is not None:
         url = settings.local_url
         if token_file is None:
             from orchestrator.cli.system_users import acting_as, find_service_user
 
-            # The hub's user could make it a link to a secret of root's, which its API would then receive.
+            # Read it as the hub's user, who could otherwise link it to a secret of root's and receive that
+            # through the API.
             token_file, reader = settings.token_folder / "admin", acting_as(find_service_user(settings))
     if url is None or token_file is None:
         raise bad_input(
@@ -65,4 +75,4 @@ def open_hub(
 
 
 Hub = Annotated["Client", open_hub]
-"""Its methods raise ``HubError``, which commands turn into words and an exit code."""
+"""Parameter annotation that injects an API client into a `result_command`."""

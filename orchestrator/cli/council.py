@@ -1,7 +1,7 @@
-"""``collegium council …``: members read and sign orders at their own desks.
+"""`collegium council`: council members review and sign governance actions on their own machines.
 
-The hub may be broken into. So ``show`` and ``sign`` never ask it: they hold an order against the member's own
-deployment file and clock, and make its words from the signed fields alone.
+The hub may be compromised, so `show` and `sign` never contact it. They validate an action against the
+member's own deployment file and clock, and describe it from the signed fields alone.
 """
 
 import json
@@ -42,7 +42,7 @@ OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 @app.result_command("key")
 def key(out: OutOption) -> CommandResult:
-    """Make a member's key, never on the hub's machine, and say its address. A file that is there is kept."""
+    """Create a member's key and print its address; an existing file is kept. Never run this on the hub."""
     from contracts.protocol.signatures import derive_address, new_private_key
 
     if not out.exists():
@@ -63,7 +63,7 @@ def draft(
     out: OutOption,
     expires_in_h: Annotated[int, typer.Option(min=1, max=719, help="Hours until the action expires.")] = 168,
 ) -> CommandResult:
-    """Write a new order into a file; no hub is needed."""
+    """Write a new governance action to a file. Works offline."""
     from contracts.protocol.governance_actions import (
         CreateTask,
         GovernanceAction,
@@ -87,7 +87,7 @@ def show(
         bool, typer.Option("--typed-data", help="Print the EIP-712 typed data for a wallet to sign.")
     ] = False,
 ) -> CommandResult:
-    """Say in plain words what an order does; no hub is needed."""
+    """Describe what a governance action does and who has signed it. Works offline."""
     action_file = _validate(_read(file), deployment)
     action = action_file.action
     data = {"action": action.digest, "sentences": action.describe(), "typed_data": action.typed_data()}
@@ -107,7 +107,7 @@ def sign(
     signature: Annotated[str | None, typer.Option(help="The wallet's signature of the typed data.")] = None,
     yes: YesOption = False,
 ) -> CommandResult:
-    """Show an order, ask, and add your signature to its file; no hub is needed."""
+    """Show an action, ask for confirmation, and add your signature to its file. Works offline."""
     action_file = _validate(_read(file), deployment)
     if key_file is None and member and signature:
         return _write(file, action_file.with_signature(inputs.parse_address(member), signature.lower()))
@@ -125,14 +125,14 @@ def approve(
     yes: YesOption = False,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Fetch, sign and submit in one step."""
+    """Fetch an action from the hub, sign it and submit the signature."""
     signed = _confirm_and_sign(_validate(_fetch(api, digest), deployment), key_file, yes)
     return action_result(api, api.submit_action(signed), wait_s)
 
 
 @app.result_command("send")
 def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerContext) -> CommandResult:
-    """Send an order with enough signatures straight to the chain; any account with gas can."""
+    """Send a fully signed action directly to the chain. Any account can pay the gas."""
     action_file = _read(file)
     action_file.action.require_for(inputs.read_deployment_file(deployment))
     with payer_context as payer:
@@ -145,7 +145,7 @@ def send(file: FileArgument, deployment: DeploymentOption, payer_context: PayerC
 
 @app.result_command("members")
 def members(api: Hub) -> CommandResult:
-    """Ask the hub who the members are."""
+    """List the council's members and threshold, as the hub reports them."""
     council = api.council()
     return CommandResult(
         council.model_dump(),
@@ -160,19 +160,19 @@ def list_actions(
         str | None, typer.Option(help="Filter by status; `waiting` lists those that lack signatures.")
     ] = None,
 ) -> CommandResult:
-    """List the orders that the hub has, newest first."""
+    """List the governance actions stored at the hub, newest first."""
     return list_result(api.actions(status), action_line, "no governance actions found")
 
 
 @app.result_command("fetch")
 def fetch(digest: DigestArgument, out: OutOption, api: Hub) -> CommandResult:
-    """Write an order of the hub into a file, if it has the digest that you ask for."""
+    """Download an action from the hub to a file, and verify its digest."""
     return _write(out, _fetch(api, digest))
 
 
 @app.result_command("submit")
 def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """Hand an order's signatures to the hub, which sends it when it has enough."""
+    """Submit an action's signatures to the hub, which sends it to the chain once it has enough."""
     action_file = _read(file)
     response = api.submit_action(action_file)
     if response.status != "executed" and (
@@ -184,7 +184,7 @@ def submit(file: FileArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
 
 @app.result_command("discard")
 def discard(digest: DigestArgument, api: Hub) -> CommandResult:
-    """Have the hub forget an order (needs an admin's token)."""
+    """Delete an action from the hub. Needs an admin token."""
     api.discard_action(digest)
     return CommandResult(
         {"action": digest}, "discarded the action; copies of its signatures stay valid until it expires"
@@ -227,7 +227,8 @@ def _confirm_and_sign(
 
 def _validate(action_file: "GovernanceActionFile", deployment: Path) -> "GovernanceActionFile":
     action_file.action.require_for(inputs.read_deployment_file(deployment))
-    # The chain looks at the expiry only when the order comes: one dated far ahead could be kept for years.
+    # The contract checks the expiry only on execution, so an action that expires far in the future could be
+    # held back for years.
     action_file.action.require_current(int(time.time()))
     return action_file
 

@@ -1,4 +1,4 @@
-"""``collegium dashboard-link``: a link that signs one browser in."""
+"""`collegium dashboard-link`: create a one-time sign-in link for the dashboard."""
 
 from contextlib import closing
 from typing import TYPE_CHECKING, Annotated
@@ -29,7 +29,7 @@ def dashboard_link(
     ] = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Make a link that signs a browser in to the dashboard: it works once, within 15 minutes."""
+    """Create a dashboard sign-in link. It works once and expires after 15 minutes."""
     settings = load_local_settings() if url is None else None
     if not (user or token_file or settings):
         message = "no user is named: pass --token-file FILE, or --user NAME on the hub's machine"

@@ -1,4 +1,4 @@
-"""``collegium enrolment …``: an admin invites networks, and decides about their statements."""
+"""`collegium enrolment`: invite networks, and approve or refuse their enrolments."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -33,7 +33,7 @@ def invite(
     api: Hub,
     expires_in_h: Annotated[int, typer.Option(min=1, max=720, help="Hours until the invite expires.")] = 72,
 ) -> CommandResult:
-    """Make an invite for one network; give the file to it by a way that others do not read."""
+    """Create an invite for one network. It contains a secret, so send it over a confidential channel."""
     from contracts.protocol.invite import Invite
 
     if out.exists():
@@ -52,7 +52,7 @@ def invite(
 
 @app.result_command("list")
 def list_enrolments(api: Hub) -> CommandResult:
-    """List the networks that handed in a statement."""
+    """List the enrolments that networks have submitted."""
     return list_result(api.enrolments(), _format_enrolment, "no enrolments found")
 
 
@@ -65,7 +65,7 @@ def approve(
     ] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Draft the council's order that admits the network's node."""
+    """Approve an enrolment and draft the governance action that admits its node."""
     if (action := api.approve_enrolment(number, check_number).action) is None:
         return CommandResult({"action": None}, f"approved enrolment {number}; its node is already admitted")
     return action_result(api, api.action(action), wait_s)
@@ -77,14 +77,14 @@ def refuse(
     reason: Annotated[str, typer.Option(help="The reason, stored with the enrolment.")],
     api: Hub,
 ) -> CommandResult:
-    """Say no to a statement; the network needs another invite to come again."""
+    """Refuse an enrolment. The network needs a new invite to apply again."""
     refused = api.refuse_enrolment(number, reason)
     return CommandResult({"enrolment": number, "status": refused.status}, f"refused enrolment {number}")
 
 
 @app.result_command("end")
 def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """End an approved enrolment: draft the order that dismisses its node. The name is free again."""
+    """End an approved enrolment, free its name, and draft the action that dismisses its node."""
     if (action := api.end_enrolment(number).action) is None:
         return CommandResult({"action": None}, f"ended enrolment {number}; its node is not admitted")
     return action_result(api, api.action(action), wait_s)

@@ -1,4 +1,4 @@
-"""What commands take beside the hub: files, addresses, and the chain with an account that pays for gas."""
+"""Shared options and input parsing: files, addresses, keys and the account that pays for gas."""
 
 import json
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, hel
 
 @contextmanager
 def translate_file_errors(file: Path) -> Iterator[None]:
-    """Turn what goes wrong with a file into a CommandError."""
+    """Re-raise I/O and unsafe-path errors in the block as a `CommandError` about `file`."""
     try:
         yield
     except OSError as error:
@@ -40,15 +40,19 @@ def translate_file_errors(file: Path) -> Iterator[None]:
 
 
 def read_file(file: Path, max_bytes: int = 1 << 20) -> bytes:
-    """A small text file's bytes, as UTF-8. Raises CommandError."""
+    """Read a text file of at most `max_bytes` and return it as UTF-8.
+
+    Raises:
+        CommandError: The file is unreadable or too large, or it is unsafe for root.
+    """
     with translate_file_errors(file):
-        # The command line's own check does not see a path within a field, such as terms=FILE.
+        # The check in `collegium.cli.plugins` misses paths inside text options, such as terms=FILE.
         require_root_only(file)
         return read_text(file, max_bytes).encode()
 
 
 def read_json_object(file: Path) -> dict[str, object]:
-    """The JSON object in a file. Raises CommandError."""
+    """Read a JSON object from a file; raise `CommandError` if it is unreadable or not an object."""
     try:
         return {**json.loads(read_file(file))}
     except (ValueError, TypeError, RecursionError) as error:
@@ -56,14 +60,19 @@ def read_json_object(file: Path) -> dict[str, object]:
 
 
 def read_deployment_file(file: Path) -> "Deployment":
-    """The deployment in a file. Raises CommandError, InvalidDeploymentError."""
+    """Read and parse a deployment file.
+
+    Raises:
+        CommandError: The file cannot be read.
+        InvalidDeploymentError: Its content is invalid.
+    """
     from contracts.protocol.deployment import Deployment
 
     return Deployment.parse(read_file(file))
 
 
 def read_private_key(file: Path) -> str:
-    """The private key in a file. Raises CommandError."""
+    """Read a private key from a key file; raise `CommandError` if it is invalid."""
     from contracts.protocol.signatures import derive_address
 
     try:
@@ -74,7 +83,11 @@ def read_private_key(file: Path) -> str:
 
 
 def parse_address(text: str) -> str:
-    """An address that a person typed; one of mixed case is held to its checksum. Raises CommandError."""
+    """Return a user-supplied Ethereum address in checksum form.
+
+    Raises:
+        CommandError: It is not an address, or it has mixed case and a wrong EIP-55 checksum.
+    """
     from eth_utils import address
 
     is_mistyped = address.is_checksum_formatted_address(text) and not address.is_checksum_address(text)
@@ -85,7 +98,7 @@ def parse_address(text: str) -> str:
 
 @contextmanager
 def translate_chain_errors() -> Iterator[None]:
-    """Turn what the chain refuses, or does not answer, into a CommandError."""
+    """Re-raise contract reverts and RPC failures in the block as `CommandError`."""
     from orchestrator.chain.ports import ChainError, ContractRevertError
 
     try:
@@ -100,7 +113,7 @@ def translate_chain_errors() -> Iterator[None]:
 def _open_payer(
     rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
 ) -> Iterator["Payer"]:
-    """The account in a key file, on the chain. Raises CommandError, also for the block's chain errors."""
+    """Yield the paying account, and translate chain errors raised in the block."""
     from orchestrator.governance.council.payer import Payer
 
     with translate_chain_errors():

@@ -1,4 +1,4 @@
-"""``collegium models …``: the adapters that final rounds ended with, and base models for new tasks."""
+"""`collegium models`: list the adapters of final rounds, and manage task templates."""
 
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -18,7 +18,7 @@ app = CommandGroup(no_args_is_help=True, help="List trained adapters and manage 
 
 @app.result_command("list")
 def list_models(api: Hub) -> CommandResult:
-    """List the adapters, newest first; `collegium artifacts get` takes one by its digest."""
+    """List the adapters of final rounds, newest first. Download one with `collegium artifacts get`."""
     return list_result(
         api.models(),
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
@@ -41,7 +41,7 @@ def add_template(
         Path | None, typer.Option(help="Output folder of `task init-adapter`, instead of MODEL.")
     ] = None,
 ) -> CommandResult:
-    """Let admins choose a base model when they draft a task at the hub (needs an admin's token)."""
+    """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
     if (model is None) == (folder is None):
         raise bad_input("pass either MODEL or --folder", "bad_usage")
     with TemporaryDirectory() as temporary:
@@ -62,7 +62,7 @@ def add_template(
 
 @app.result_command("list-templates")
 def list_templates(api: Hub) -> CommandResult:
-    """List the base models that admins can choose."""
+    """List the task templates."""
     return list_result(api.task_templates(), _format_template, "no task templates found")
 
 
@@ -71,7 +71,7 @@ def remove_template(
     api: Hub,
     digest: Annotated[str, typer.Argument(help="The template's digest, as `list-templates` shows it.")],
 ) -> CommandResult:
-    """Take an offer off the list."""
+    """Remove a task template."""
     api.delete_task_template(digest)
     return CommandResult({"template": digest}, f"removed task template {digest}")
 

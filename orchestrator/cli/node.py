@@ -1,4 +1,4 @@
-"""``collegium node …``: the consortium admin's commands; those of nodes' operators come from tier_global."""
+"""`collegium node admit` and `list`, for admins. Node operators' commands are in `tier_global.cli`."""
 
 from typing import Annotated
 
@@ -25,7 +25,7 @@ def admit(
     ] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Draft the council's order that admits a node (needs an admin's token)."""
+    """Draft the governance action that admits a node. Needs an admin token."""
     action = api.admit_node(
         parse_address(address), signer=parse_address(signer or address), group=group, name=name
     )

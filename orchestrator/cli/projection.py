@@ -1,4 +1,4 @@
-"""``collegium projection …``: hold the projection against the chain, build it again; on the hub's machine."""
+"""`collegium projection`: check or rebuild the projection. Runs on the hub's machine."""
 
 import os
 from collections.abc import Iterator
@@ -25,9 +25,9 @@ _MAX_SWAP_S = 120
 
 @app.result_command("check")
 def check(settings: HubSettings) -> CommandResult:
-    """Read the chain from the deployment's block on, and name the first row that says otherwise.
+    """Replay the chain from the deployment block and report the first database row that differs.
 
-    The worker may run meanwhile. Exit code 1: a row differs.
+    The worker may keep running. Exits with 1 if a row differs.
     """
     with (
         as_hub_user(settings),
@@ -54,10 +54,10 @@ def rebuild(
         ),
     ] = Path("."),
 ) -> CommandResult:
-    """Build the projection again from the chain.
+    """Rebuild the projection from the chain.
 
-    The worker may run: it waits while the tables are replaced. Killed on the way, this leaves them as they
-    were; started again, it goes on where it was.
+    The worker may keep running; it waits while the tables are replaced. An interrupted rebuild leaves the
+    tables unchanged and resumes when you run it again.
     """
     from collegium.system.privileges import require_root_only
     from orchestrator.audit.service import AuditedDatabase
@@ -85,7 +85,7 @@ def rebuild(
 
 @contextmanager
 def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
-    """The service over the hub's database and a replica in a file."""
+    """Yield the repair service for the hub's database, with a SQLite replica in `replica_file`."""
     from collegium.chain.client import EndpointPool
     from orchestrator.chain.factory import open_reader
     from orchestrator.chain.ports import ChainError
@@ -120,7 +120,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
 
 
 def _replica_name(settings: "Settings") -> str:
-    """One for each chain, deployment, version and schema: what another one read is not gone on with."""
+    """Return a file name unique to the deployment, version and schema, so no stale replica is resumed."""
     import hashlib
     from importlib.metadata import version
 

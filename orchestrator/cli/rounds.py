@@ -1,4 +1,4 @@
-"""``collegium rounds …``: watch rounds, and list the points and faults that they brought."""
+"""`collegium rounds`: watch rounds, and list their points and faults."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -23,7 +23,7 @@ _ENDED_STATUSES = ("finished", "cancelled")
 
 @app.result_command("points")
 def points(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List what each node earned or lost in each round."""
+    """List the points that each node gained or lost in each round."""
     return list_result(api.points(task=task), _format_points, "no points found")
 
 
@@ -36,7 +36,7 @@ def _format_points(each: "PointsResponse") -> str:
 
 @app.result_command("faults")
 def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List the faults, and their fines where there is money."""
+    """List the nodes' faults and any fines."""
     return list_result(api.faults(task=task), _format_fault, "no faults found")
 
 
@@ -55,9 +55,9 @@ def watch(
     ] = None,
     timeout_s: Annotated[float, typer.Option(help="Timeout in seconds.")] = 86_400.0,
 ) -> CommandResult:
-    """Say every change of phase until the round, or the task, is over.
+    """Print each phase change until the round or the task ends.
 
-    Fails unless all were final, but for aborted rounds that were played again.
+    Exits with 1 unless every round became final. Aborted rounds that were repeated do not count.
     """
     closed = _wait_for_rounds(api, task, round_number, timeout_s)
     closed = [each for each in closed if each.phase is not Phase.ABORTED or each is closed[-1]]
@@ -73,7 +73,7 @@ def watch(
 def _wait_for_rounds(
     api: "Client", task: int, round_number: int | None, timeout_s: float
 ) -> "list[RoundResponse]":
-    """The rounds, once they are closed; looks whenever the hub says that something happened to the task."""
+    """Re-read the rounds on each event of the task, and return them once they are closed."""
     last_phase: dict[int, Phase] = {}
     for events in api.follow(for_s=timeout_s):
         if events and all(event.task not in (None, task) for event in events):

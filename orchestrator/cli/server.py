@@ -1,4 +1,4 @@
-"""``collegium serve``, and how every command comes by the settings."""
+"""`collegium serve`, and the settings helpers for commands that run on the hub's machine."""
 
 import os
 import sys
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 _SHUTDOWN_TIMEOUT_S = 2
 _RESERVED_FILE_DESCRIPTORS = 256
-"""Those that are left for the database and for artifacts."""
+"""File descriptors kept free for the database and artifacts."""
 
 
 def _export_path(variable: str, file: Path | None) -> None:
-    """In the environment, while the command runs: the processes that it starts read that too."""
+    """Set an environment variable to `file` until the command ends, so that subprocesses see it too."""
     if file is not None:
         previous = os.environ.get(variable)
         os.environ[variable] = str(file.absolute())
@@ -40,7 +40,7 @@ def _use_config(file: Path | None) -> Path | None:
 
 
 def trust_ca_file(settings: "Settings") -> "Settings":
-    """Have this command's HTTP clients trust the settings' ``ca_file``; the settings."""
+    """Make this command's HTTP clients trust `settings.ca_file`, and return `settings`."""
     _export_path("COLLEGIUM_CA_FILE", settings.ca_file)
     return settings
 
@@ -55,7 +55,7 @@ app = typer.Typer(add_completion=False)
 @app.command()
 @exit_on_error
 def serve(_config: ConfigOption = None) -> None:
-    """Serve the REST API and the dashboard (settings: host, port)."""
+    """Serve the REST API and the dashboard on the configured host and port."""
     import uvicorn
 
     from orchestrator.app import create_app_from_environment
@@ -74,10 +74,10 @@ def serve(_config: ConfigOption = None) -> None:
         host=settings.host,
         port=settings.port,
         http=Connections(limit, proxies).protocol,  # type: ignore[arg-type]
-        # The app sets up the log of the whole process.
+        # The app configures logging for the whole process.
         log_config=None,
         access_log=False,
-        # Streams of events never end by themselves.
+        # Server-sent event streams never close by themselves.
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
         server_header=False,
         ws="none",
@@ -88,7 +88,7 @@ def serve(_config: ConfigOption = None) -> None:
 
 
 def _raise_open_file_limit() -> int:
-    """Use all the file descriptors that the system allows; how many."""
+    """Raise the soft limit on open files to the hard limit, and return it."""
     import resource
 
     _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -98,7 +98,11 @@ def _raise_open_file_limit() -> int:
 
 @contextmanager
 def as_hub_user(settings: "Settings") -> Iterator[None]:
-    """For a command that opens the database: to that, root is the hub's user. Raises CommandError."""
+    """Run the block as the hub's system user, after checking the database schema.
+
+    Raises:
+        CommandError: The schema is outdated, or a database error occurred in the block.
+    """
     from orchestrator.cli.system_users import acting_as, find_service_user
 
     with translate_database_errors(), acting_as(find_service_user(settings)):
@@ -107,36 +111,36 @@ def as_hub_user(settings: "Settings") -> Iterator[None]:
 
 
 def restore_marker(settings: "Settings") -> Path:
-    """It is there from the first change of a restore to its last."""
+    """Return the path of the marker file that exists while a restore is incomplete."""
     return settings.state_folder / "restoring"
 
 
 def require_no_restore(settings: "Settings") -> None:
-    """Refuse to work on half a restore. Raises CommandError."""
+    """Raise `CommandError` if a restore was started and has not completed."""
     if restore_marker(settings).exists():
         raise bad_input("a restore is incomplete: run `collegium hub restore` again", "restoring")
 
 
 def become_hub_user() -> "Settings":
-    """Load the settings for a command that runs until it is stopped; root becomes the hub's user for good.
+    """Load the settings for a long-running service; if root, permanently switch to the hub's user.
 
     Raises:
-        CommandError: The settings are invalid, their user does not exist, or a restore has not ended.
+        CommandError: The settings are invalid, the user does not exist, or a restore is incomplete.
     """
     from orchestrator.cli.system_users import become, find_service_user
     from orchestrator.common.settings_file import settings_file
 
     settings = load_hub_settings()
-    # Half a restore can hold the backup's credentials, which may have been revoked since.
+    # A partial restore may contain credentials that were revoked after the backup.
     require_no_restore(settings)
-    # As an absolute path: the settings are read again, and the current folder may change.
+    # Export an absolute path: the settings are read again after the working directory changes.
     _use_config(settings_file())
     become(find_service_user(settings))
     return settings
 
 
 def audit_local_operation(settings: "Settings", operation: str) -> None:
-    """Put into the audit log what this command did to something else than the records."""
+    """Append an audit log entry for a command that changes no database rows, such as a backup."""
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
@@ -150,7 +154,7 @@ Result = TypeVar("Result")
 
 
 def load_hub_settings(_config: ConfigOption = None) -> "Settings":
-    """The settings of this machine. Raises CommandError."""
+    """Load the hub's settings and trust their CA file; raise `CommandError` if they are invalid."""
     from orchestrator.settings import load_settings
 
     return trust_ca_file(resolve_setting(load_settings))
@@ -160,7 +164,7 @@ HubSettings = Annotated["Settings", load_hub_settings]
 
 
 def require_hardened_settings(settings: "Settings") -> None:
-    """Raises CommandError for settings that production does not take."""
+    """Raise `CommandError` if any setting is too insecure for production."""
     from orchestrator.production_checks import weaknesses
 
     if found := weaknesses(settings):
@@ -168,7 +172,7 @@ def require_hardened_settings(settings: "Settings") -> None:
 
 
 def require_schema(settings: "Settings") -> None:
-    """Raises CommandError unless there is a hub's database with the schema of this version."""
+    """Raise `CommandError` unless the hub's database exists and has this version's schema."""
     from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
     from orchestrator.migrations.revision import is_migrated
 
@@ -184,7 +188,7 @@ def require_schema(settings: "Settings") -> None:
 
 @contextmanager
 def translate_database_errors() -> Iterator[None]:
-    """Turn what goes wrong with the hub's database into a CommandError."""
+    """Re-raise database errors in the block as `CommandError`."""
     from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
     from orchestrator.common.errors import RecordsUnavailable
@@ -205,7 +209,11 @@ def translate_database_errors() -> Iterator[None]:
 
 
 def resolve_setting(load: Callable[[], Result]) -> Result:
-    """Do some work whose errors are the operator's settings."""
+    """Call `load`, which derives a value from the settings, and report its errors as bad settings.
+
+    Raises:
+        CommandError: A setting, or a file that it names, is invalid.
+    """
     from collegium.chain.key_file import ChainKeyError
     from contracts.errors import ProtocolError
     from orchestrator.settings import SettingsError

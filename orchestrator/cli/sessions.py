@@ -1,4 +1,4 @@
-"""``collegium sessions …``: which browsers are signed in at the dashboard, and signing one out."""
+"""`collegium sessions`: list and end dashboard sessions."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -15,7 +15,7 @@ app = CommandGroup(no_args_is_help=True, help="List and end dashboard sessions."
 
 @app.result_command("list")
 def list_sessions(api: Hub) -> CommandResult:
-    """List the browsers that are signed in (needs an admin's or an auditor's token)."""
+    """List the active dashboard sessions. Needs an admin or auditor token."""
     return list_result(api.sessions(), _format_session, "no active sessions")
 
 
@@ -24,7 +24,7 @@ def end(
     number: Annotated[int, typer.Option("--session", min=1, help="The session ID, as `list` shows it.")],
     api: Hub,
 ) -> CommandResult:
-    """Sign a browser out at once (needs an admin's token)."""
+    """End a dashboard session immediately. Needs an admin token."""
     api.end_session(number)
     return CommandResult({"session": number}, f"ended session {number}")
 

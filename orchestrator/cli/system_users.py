@@ -1,4 +1,7 @@
-"""The hub's three users, and how root acts as one of them. Without ``user``, all are whoever runs the hub."""
+"""The hub's three system users, and switching from root to one of them.
+
+Without the `user` setting, every service runs as the user who starts it.
+"""
 
 import os
 import pwd
@@ -12,12 +15,12 @@ from collegium.system import privileges
 from orchestrator.settings import Settings
 
 HUB, SUPERLINK, PROXY = "", "-superlink", "-proxy"
-"""What the users' names end in. Only the first can read the relayer's key and the database."""
+"""Suffixes of the user names. Only the `HUB` user can read the relayer's key and the database."""
 
 
 @dataclass(frozen=True)
 class SystemUser:
-    """An account of this machine."""
+    """An operating system account."""
 
     name: str
     uid: int
@@ -25,8 +28,19 @@ class SystemUser:
 
 
 def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | None:
-    """Whom this process becomes for a part; None where it stays who it is. Raises CommandError."""
-    # The saved uid, because it alone stays 0 within ``acting_as``.
+    """Look up the system user that one of the hub's services runs as.
+
+    Args:
+        settings: The hub's settings, whose `user` is the base name.
+        suffix: `HUB`, `SUPERLINK` or `PROXY`.
+
+    Returns:
+        The user, or None if no switch is needed: `user` is unset or this process is not root.
+
+    Raises:
+        CommandError: The user does not exist.
+    """
+    # Use the saved UID, the only one that stays 0 inside `acting_as`.
     if settings.user is None or os.getresuid()[2] != 0:
         return None
     try:
@@ -39,7 +53,11 @@ def find_service_user(settings: Settings, suffix: str = HUB) -> SystemUser | Non
 
 @contextmanager
 def acting_as(user: SystemUser | None) -> Iterator[None]:
-    """Within the block, files and the database see this user, and not root. Raises CommandError."""
+    """Access files and the database as `user` inside the block; do nothing if it is None.
+
+    Raises:
+        CommandError: The user cannot read this Python installation.
+    """
     try:
         with privileges.acting_as(privileges.Account.lookup(user.uid) if user else None):
             yield
@@ -48,7 +66,7 @@ def acting_as(user: SystemUser | None) -> Iterator[None]:
 
 
 def become(user: SystemUser | None) -> None:
-    """Be this user for good."""
+    """Permanently drop root privileges to `user`; do nothing if it is None."""
     if user is not None:
         privileges.drop_privileges(privileges.Account.lookup(user.uid), Path("/nonexistent"))
         os.chdir("/")

@@ -1,4 +1,4 @@
-"""``collegium task …``: list tasks, fetch their evidence, and draft the orders that change them."""
+"""`collegium task`: create, list, pause and cancel tasks, and download their evidence."""
 
 from pathlib import Path
 from typing import Annotated
@@ -36,7 +36,7 @@ def create(
     name: Annotated[str | None, typer.Option(help="Display name. Default: the name in the spec.")] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Upload a task's artifacts, and draft the council's order that creates it (needs an admin's token)."""
+    """Upload a task and draft the governance action that creates it. Needs an admin token."""
     from contracts.protocol.terms import DEFAULT_TERMS, Terms, parse_term_assignments
 
     values = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
@@ -52,7 +52,7 @@ def create(
 
 @app.result_command("list")
 def list_tasks(api: Hub) -> CommandResult:
-    """List the tasks, and how far they are."""
+    """List the tasks with their status and progress."""
     return list_result(
         api.tasks(),
         lambda each: (
@@ -67,7 +67,7 @@ def list_tasks(api: Hub) -> CommandResult:
 def evidence(
     api: Hub, number: TaskOption, out: Annotated[Path, typer.Option(help="The zip file to write.")]
 ) -> CommandResult:
-    """Fetch a task's artifacts and the audit log, which `collegium verify --bundle` checks."""
+    """Download a task's artifacts and the audit log, for `collegium verify --bundle`."""
     with translate_file_errors(out), atomic_writer(out) as file:
         api.export_evidence(number, file)
     return CommandResult(
@@ -80,6 +80,6 @@ def evidence(
 @app.command("pause", help="Draft an action that pauses a task and aborts its open round without faults.")
 @result_command
 def change(context: typer.Context, number: TaskOption, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """Draft the order that the command is named after."""
+    """Draft a pause, unpause or cancel action, depending on the name that the command was invoked by."""
     drafts = {"pause": api.pause_task, "unpause": api.unpause_task, "cancel": api.cancel_task}
     return action_result(api, drafts[str(context.info_name)](number), wait_s)

@@ -1,4 +1,4 @@
-"""A folder with a task's spec and first adapter: made where the base model is, and uploaded."""
+"""Building, reading and uploading a task folder: `task.json` and the initial adapter."""
 
 import subprocess
 import sys
@@ -17,7 +17,13 @@ _INITIAL_ADAPTER = "adapter.safetensors"
 
 
 def build_task_folder(*arguments: str | Path) -> None:
-    """Have ``tier_local`` write such a folder, in a process of its own. Raises CommandError."""
+    """Run `python -m tier_local` with `arguments` to write a task folder.
+
+    A subprocess is used because the orchestrator must not import `tier_local` or torch.
+
+    Raises:
+        CommandError: The `hospital` extra is not installed, or the subprocess failed.
+    """
     if find_spec("peft") is None:
         raise bad_input("loading a base model needs PEFT: pip install 'collegium[hospital]'", "bad_usage")
     if subprocess.call([sys.executable, "-P", "-m", "tier_local", *arguments]) != 0:
@@ -25,7 +31,12 @@ def build_task_folder(*arguments: str | Path) -> None:
 
 
 def read_task_folder(folder: Path) -> "TaskSpec":
-    """The folder's spec, if its first adapter is beside it. Raises CommandError, InvalidTaskSpecError."""
+    """Return the folder's task spec, after checking the initial adapter against the spec's digest.
+
+    Raises:
+        CommandError: A file is unreadable, or the digest differs.
+        InvalidTaskSpecError: The spec is invalid.
+    """
     from contracts.digests import sha256_digest
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
 
@@ -39,6 +50,12 @@ def read_task_folder(folder: Path) -> "TaskSpec":
 
 
 def upload_task(api: "Client", spec: "TaskSpec", folder: Path) -> None:
-    """Store both at the hub."""
+    """Upload a task's spec and initial adapter to the hub.
+
+    Args:
+        api: The hub client.
+        spec: The spec, as returned by `read_task_folder`.
+        folder: The folder that holds the initial adapter.
+    """
     api.upload_bytes(spec.digest, spec.canonical_bytes())
     api.upload(spec.initial_adapter_digest, folder / _INITIAL_ADAPTER)

@@ -1,4 +1,4 @@
-"""``collegium tokens …``: API tokens. A secret goes into a private file, never to a screen."""
+"""`collegium tokens`: manage API tokens. Secrets are written to private files and never printed."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -35,7 +35,7 @@ def create(
     ] = None,
     days: Annotated[int, typer.Option(min=1, max=366, help="Days until the token expires.")] = 90,
 ) -> CommandResult:
-    """Make a token; it cannot have more rights than the one that asks for it."""
+    """Create an API token. It cannot have more permissions than the token that creates it."""
     ttl_s = days * _DAY_S
     created = write_secret(
         lambda: api.create_token(name, role, ttl_s=ttl_s, node=node, operations=operation or None), out
@@ -45,7 +45,7 @@ def create(
 
 @app.result_command("list")
 def list_tokens(api: Hub) -> CommandResult:
-    """List the tokens that were not revoked."""
+    """List the tokens that have not been revoked."""
     return list_result(api.tokens(), _format_token, "no tokens found")
 
 
@@ -57,7 +57,7 @@ def rotate(
         int | None, typer.Option("--token", min=1, help="The token ID. Default: the token in use.")
     ] = None,
 ) -> CommandResult:
-    """Give a token a new secret; the old one is worthless at once."""
+    """Replace a token's secret. The old secret stops working immediately."""
     token_id = api.current_token().token if number is None else number
     created = write_secret(lambda: api.rotate_token(token_id), out)
     return CommandResult(created, f"wrote the new secret of token {token_id} to {out}")
@@ -75,8 +75,17 @@ def write_secret(
     out: Path,
     format_secret: Callable[[str], str] = str,
 ) -> dict[str, Any]:
-    """Have the hub make a secret, and put its ``text`` into a private file; the rest of the answer."""
-    # The file is opened first: a secret that cannot be kept would be lost.
+    """Have the hub create a secret, and write it to a file that only its owner can read.
+
+    Args:
+        create_secret: Sends the API request that returns the secret.
+        out: The file to write.
+        format_secret: Converts the secret into the file's content.
+
+    Returns:
+        The response without the secret, plus the path under `file`.
+    """
+    # Open the file first: the hub returns the secret only once, so a failed write would lose it.
     with translate_file_errors(out):
         out.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with atomic_writer(out, is_private=True) as file:

@@ -1,4 +1,4 @@
-"""``collegium treasury …``: money goes straight to the chain, and never through the hub."""
+"""`collegium treasury`: payments, which go directly to the chain and never through the hub."""
 
 from typing import Annotated
 
@@ -19,7 +19,7 @@ def fund(
     amount: Annotated[int, typer.Option(min=1, help="Amount in base units of the token.")],
     payer_context: PayerContext,
 ) -> CommandResult:
-    """Pay into a task's pool, before its first round. Run again, it pays again."""
+    """Pay into a task's reward pool before its first round. Every run pays again."""
     with payer_context as payer:
         payer.fund(task, amount)
     return CommandResult(
@@ -33,7 +33,7 @@ def deposit(
     node: Annotated[list[str], typer.Option(help="Address of a node that approved the task. Repeatable.")],
     payer_context: PayerContext,
 ) -> CommandResult:
-    """Fill nodes' collaterals up. What is left in the end goes to each node's own account."""
+    """Top up nodes' collateral. What remains at the end is returned to each node's own account."""
     nodes = dict.fromkeys(map(inputs.parse_address, node))
     with payer_context as payer:
         paid = {each: str(payer.deposit(task, each)) for each in nodes}
@@ -51,7 +51,7 @@ def settle(
         list[str] | None, typer.Option(help="Another funder to refund besides the payer. Repeatable.")
     ] = None,
 ) -> CommandResult:
-    """Book a task's rounds and pay what is due to its owners, as a running hub does by itself."""
+    """Settle a task's rounds and send the payouts that are due. A running hub does this automatically."""
     from orchestrator.chain.outbox.rules import call_kind
 
     items = []

@@ -1,4 +1,4 @@
-"""Waiting for an order, never without a deadline."""
+"""The `--wait` option: polling a governance action until it is executed."""
 
 from time import monotonic, sleep
 from typing import TYPE_CHECKING, Annotated
@@ -26,13 +26,16 @@ Wait = Annotated[float | None, _wait_s]
 
 
 def timeout_error(what: str, timeout_s: float) -> CommandError:
-    """What a command says that waited for too long."""
+    """Return the error (exit code 4) for a command that waited `timeout_s` for `what`."""
     message = f"timed out after {timeout_s:.0f} s waiting for {what}"
     return CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
 def action_line(response: "GovernanceActionResponse") -> str:
-    """Where an order stands, and what it does; digest and words are made here, not by the hub."""
+    """Format a governance action's digest, status and effect as one line.
+
+    The digest and the description are computed locally from the signed fields, not taken from the hub.
+    """
     from contracts.sanitize import sanitize_excerpt
 
     action = response.file.action
@@ -45,10 +48,15 @@ def action_line(response: "GovernanceActionResponse") -> str:
 
 
 def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> CommandResult:
-    """A command's answer: the order as it is, or with ``wait_s`` once it is executed.
+    """Return a governance action as a command's result, optionally after waiting for its execution.
+
+    Args:
+        api: The client used for polling.
+        action: The action's current state.
+        wait_s: How long to wait for execution; None to return at once.
 
     Raises:
-        CommandError: it is refused or expired (exit code 3), or not executed in time (4).
+        CommandError: The action was refused or has expired (exit code 3), or the wait timed out (4).
     """
     if action.status == "waiting":
         print_status(

@@ -1,4 +1,4 @@
-"""How ``collegium local`` answers: words, or one JSON envelope with ``--json``; exit codes as everywhere."""
+"""Error handling for the local tier's commands."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,7 +11,7 @@ from tier_local.rules import REDUCE_MEMORY_HINT
 
 @contextmanager
 def handle_errors(as_json: bool) -> Iterator[None]:
-    """End the command with one sentence where an error of the block is none of the program."""
+    """Print expected errors and out-of-memory errors from the block, and exit with their exit code."""
     try:
         yield
     except InnerRoundError as error:

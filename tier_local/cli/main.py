@@ -1,4 +1,4 @@
-"""``collegium local …``: what needs no other machine."""
+"""`collegium local`: commands that need neither a hub nor a chain."""
 
 import typer
 

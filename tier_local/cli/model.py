@@ -1,4 +1,4 @@
-"""``collegium local model …``: base models come into a cache, from which jobs take them without a network."""
+"""`collegium local model`: manage the cache from which jobs load base models offline."""
 
 from pathlib import Path
 from typing import Annotated
@@ -25,7 +25,7 @@ def add(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a base model into the cache, and say its digest, which tasks name."""
+    """Add a base model to the cache and print the digest by which tasks refer to it."""
     from tier_local.training import model_cache as models
 
     with handle_errors(as_json):
@@ -41,7 +41,7 @@ def add(
 
 @model_app.command(name="list")
 def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
-    """Show which base models are in the cache."""
+    """List the cached base models."""
     from tier_local.training.model_cache import known_sources
 
     known = known_sources(model_cache)
