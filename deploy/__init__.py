@@ -1,1 +1,1 @@
-"""How Collegium is run: the hub's machine, and the one-machine launcher."""
+"""Deployment: setup and operation of hub, node and hospital machines, and the single-machine demo."""

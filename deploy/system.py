@@ -1,4 +1,4 @@
-"""What setting up any machine needs of its system: users, a lock on a folder, and systemd's units."""
+"""Setup helpers for all machines: system users, the setup lock and systemd units."""
 
 import os
 import pwd
@@ -13,9 +13,9 @@ from contracts.errors import ProtocolError
 
 SYSTEM_UNIT_FOLDER = Path("/etc/systemd/system")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
-"""Where root looks for programs; the inherited PATH may name another user's folder."""
+"""The PATH for programs that root runs; the inherited one may include another user's folder."""
 NO_GPU_DIRECTIVES = ("PrivateDevices=true", "ProtectClock=true")
-"""Lines of a unit; both would hide a GPU."""
+"""Hardening for units that need no GPU; either directive would hide it."""
 _HOMES = ("/home", "/root", "/run/user")
 _HARDENING = """\
 Restart=always
@@ -35,7 +35,7 @@ ProtectControlGroups=true
 ProtectHostname=true
 LockPersonality=true
 SystemCallArchitectures=native
-# The last four are what its processes confine themselves with.
+# The last four are needed to enter the sandbox.
 SystemCallFilter=@system-service landlock_create_ruleset landlock_add_rule landlock_restrict_self seccomp
 SystemCallErrorNumber=EPERM
 # A firewall for it alone:
@@ -44,16 +44,21 @@ SystemCallErrorNumber=EPERM
 
 
 class SystemSetupError(ProtocolError):
-    """This machine does not let a step of setting up be done now."""
+    """A setup step cannot be carried out on this machine."""
 
     code = "system_setup_failed"
 
 
 def run_system_command(error_prefix: str, *command: str, user: Account | None = None) -> None:
-    """Run a program of the system, as ``user`` if one is given.
+    """Run a system program, looked up in ``SYSTEM_PATH``.
+
+    Args:
+        error_prefix: Start of the error message if it fails.
+        *command: The program and its arguments.
+        user: The user to run it as; None keeps the current one.
 
     Raises:
-        SystemSetupError: It failed; the message begins with ``error_prefix``.
+        SystemSetupError: The program is missing or failed.
     """
     try:
         result = subprocess.run(
@@ -73,7 +78,11 @@ def run_system_command(error_prefix: str, *command: str, user: Account | None = 
 
 
 def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
-    """Make a system user without a shell; whether there was none yet. Raises SystemSetupError."""
+    """Create a system user without a login shell unless it exists, and return whether it was created.
+
+    Raises:
+        SystemSetupError: ``useradd`` failed.
+    """
     try:
         pwd.getpwnam(name)
     except KeyError:
@@ -87,7 +96,11 @@ def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
 
 @contextmanager
 def lock_setup_folder(folder: Path) -> Iterator[None]:
-    """Keep a second command from changing a machine's folder meanwhile. Raises SystemSetupError."""
+    """Lock a machine's folder against concurrent setup commands.
+
+    Raises:
+        SystemSetupError: Another command holds the lock.
+    """
     with ExitStack() as stack:
         try:
             stack.enter_context(locked_folder(folder, blocking=False))
@@ -110,7 +123,23 @@ def render_service_unit(
     capabilities: str = "",
     wanted_by: str | None = "multi-user.target",
 ) -> str:
-    """A hardened service, as systemd.exec(5) has it. ``unit_directives`` and ``service_directives`` are more lines."""
+    """Render a hardened systemd service unit (see systemd.exec(5)).
+
+    Args:
+        description: The unit's ``Description``.
+        user: The user to run as.
+        command: The program and its arguments, unquoted.
+        writable: The only paths that the service may write to.
+        readable: Other paths that it needs. If any path is in a home folder, those are read-only instead of
+            hidden.
+        unit_directives: Additional lines for ``[Unit]``.
+        service_directives: Additional lines for ``[Service]``.
+        capabilities: The ``CapabilityBoundingSet``; empty allows none.
+        wanted_by: The target that starts it; None omits ``[Install]``.
+
+    Raises:
+        SystemSetupError: A path or argument contains a control character.
+    """
     is_at_home = any(
         Path(os.path.realpath(path)).is_relative_to(home)
         for path in (*writable, *readable)
@@ -131,7 +160,13 @@ def render_service_unit(
 
 
 def render_paths_directive(setting: str, paths: Iterable[Path], prefix: str = "") -> str:
-    """A unit's line that names paths; with the prefix ``-`` they may be missing."""
+    """Render a unit directive whose value is a list of paths.
+
+    Args:
+        setting: The directive's name.
+        paths: The paths, unquoted.
+        prefix: Put before each path; ``-`` makes systemd ignore missing ones.
+    """
     return f"{setting}=" + " ".join(_quote(f"{prefix}{path}") for path in paths)
 
 

@@ -1,4 +1,4 @@
-"""What the ``doctor`` of a node or a hospital finds, and the checks that both make."""
+"""Results of the ``doctor`` commands, and the checks that hub, node and hospital share."""
 
 import shutil
 from collections.abc import Iterable
@@ -12,15 +12,15 @@ from collegium.system.sandbox import SandboxError, describe_sandbox_support, req
 from contracts.sanitize import sanitize_line
 
 RENEWAL_WINDOW_DAYS = 30
-"""A certificate that ends sooner should be renewed."""
+"""A certificate that expires within this many days should be renewed."""
 MIN_FREE_BYTES = 2 << 30
 
 CheckState = Literal["ok", "note", "failed"]
-"""A note: it works, but not for long; or it is a later step's turn."""
+"""``note`` is a warning: something will stop working soon, or awaits a later setup step."""
 
 
 class Check(BaseModel):
-    """One finding: ``detail`` says what was found, and what to do when it is not ok."""
+    """The result of one check. ``detail`` says what was found and, unless it is ok, what to do."""
 
     model_config = ConfigDict(frozen=True)
 
@@ -30,33 +30,33 @@ class Check(BaseModel):
 
 
 def ok(name: str, detail: str) -> Check:
-    """It works."""
+    """Return a passed check."""
     return Check(name=name, state="ok", detail=detail)
 
 
 def note(name: str, detail: str) -> Check:
-    """Somebody has to do something, but nothing is wrong."""
+    """Return a warning: action is needed, but nothing is broken yet."""
     return Check(name=name, state="note", detail=detail)
 
 
 def failed(name: str, detail: str) -> Check:
-    """It does not work."""
+    """Return a failed check."""
     return Check(name=name, state="failed", detail=detail)
 
 
 def all_pass(checks: Iterable[Check]) -> bool:
-    """Whether none has failed."""
+    """Return whether no check failed; warnings count as passed."""
     return all(check.state != "failed" for check in checks)
 
 
 def format_checks(checks: Iterable[Check]) -> str:
-    """A line for each; some quote what another party said."""
+    """Format one line per check, sanitized because details may quote untrusted text."""
     marks = {"ok": "ok    ", "note": "note  ", "failed": "FAILED"}
     return "\n".join(sanitize_line(f"{marks[check.state]} {check.name}: {check.detail}") for check in checks)
 
 
 def check_sandbox() -> Check:
-    """Whether what works for others can be kept to its own files."""
+    """Check that the kernel supports the process sandbox."""
     try:
         return (ok if require_sandbox_support() else note)("confinement", describe_sandbox_support()[1])
     except SandboxError as error:
@@ -64,7 +64,7 @@ def check_sandbox() -> Check:
 
 
 def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
-    """Whether the disk of ``folder`` has room, and for ``extra_bytes`` beyond the usual."""
+    """Check that the disk of ``folder`` has ``MIN_FREE_BYTES`` plus ``extra_bytes`` free."""
     free_bytes, needed_bytes = shutil.disk_usage(folder).free, MIN_FREE_BYTES + extra_bytes
     found = f"{free_bytes >> 20} MiB are free at {folder}"
     if free_bytes < needed_bytes:
@@ -75,7 +75,15 @@ def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
 def check_certificate_validity(
     name: str, not_before: datetime, not_after: datetime, now: datetime, renewal_hint: str
 ) -> Check:
-    """Whether a certificate is valid now, and for how long; ``renewal_hint`` says who renews it, and how."""
+    """Check that a certificate is valid now, and warn if it expires soon.
+
+    Args:
+        name: The name of the check.
+        not_before: Start of the validity period, in UTC.
+        not_after: End of the validity period, in UTC.
+        now: The current time, in UTC.
+        renewal_hint: How to renew the certificate; shown if it has expired or soon will.
+    """
     if now < not_before:
         return failed(
             name,

@@ -1,4 +1,4 @@
-"""Time as a port, so that rounds can be tested without waiting."""
+"""A clock interface, so that code that waits can be tested with simulated time."""
 
 import time
 from typing import Protocol
@@ -7,20 +7,20 @@ _MAX_BACKWARD_STEP_S = 60
 
 
 class Clock(Protocol):
-    """Tells the time and passes it."""
+    """A source of time that can also sleep."""
 
     def now_unix_s(self) -> float:
-        """Seconds since 1970, as deadlines are given; somebody may set them."""
+        """Return the wall-clock time in Unix seconds, as used for deadlines. It can jump."""
 
     def monotonic_s(self) -> float:
-        """Seconds that nobody sets, to measure how long something takes."""
+        """Return monotonic seconds, for measuring durations."""
 
     def sleep(self, seconds: float) -> None:
-        """Let time pass."""
+        """Block for the given time."""
 
 
 class SystemClock:
-    """The machine's clock."""
+    """The real clock."""
 
     def now_unix_s(self) -> float:
         return time.time()

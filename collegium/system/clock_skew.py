@@ -1,15 +1,21 @@
-"""Clocks of two machines differ: by how much they may, and words for who is off."""
+"""Limits on the clock skew between machines, and the message that reports it."""
 
 import socket
 
 CLOCK_SKEW_WARNING_S = 30
-"""A greater difference is named in the log, and by ``doctor``."""
+"""Larger skew is reported in the log and by ``doctor``."""
 MAX_CLOCK_SKEW_S = 300
-"""Up to this difference everything works."""
+"""The largest skew with which everything still works."""
 
 
 def describe_clock_skew(other: str, ahead_s: float, own: str | None = None) -> str:
-    """That the clock of ``own`` (None: this machine) is so far ahead of ``other``'s, and the remedy."""
+    """Return a message that states the skew between two clocks and how to fix it.
+
+    Args:
+        other: Name of the machine that is compared against.
+        ahead_s: Seconds by which ``own`` is ahead of ``other``; negative if it is behind.
+        own: Name of the machine whose clock is described; defaults to this host's name.
+    """
     how = "ahead of" if ahead_s > 0 else "behind"
     return (
         f"the clock of {own or socket.gethostname()} is {abs(ahead_s):.0f} s {how} that of {other}; "

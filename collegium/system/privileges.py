@@ -27,7 +27,7 @@ _UNREACHABLE = (FileNotFoundError, NotADirectoryError, PermissionError)
 
 
 class InstallationUnreadableError(ProtocolError):
-    """A user cannot run this installation."""
+    """The user that root switched to cannot read the Python or Collegium installation."""
 
     code = "installation_unreadable"
 
@@ -49,7 +49,9 @@ class Account:
 
     @classmethod
     def lookup(cls, uid: int) -> "Account":
-        """Return the account with this uid; one without a passwd entry gets no existing group."""
+        """Return the account with this uid. Without a passwd entry, its gid is the uid and it has no other
+        groups.
+        """
         try:
             entry = pwd.getpwuid(uid)
         except KeyError:  # in a container, or a folder from another machine
@@ -64,17 +66,18 @@ class _ResolvedPath:
     path: Path
     resolved: Path = Path("/")
     status: os.stat_result | None = None
-    """Of the last component; None if it does not exist."""
+    """``stat`` result of the last component; None if it does not exist."""
     owners: list[tuple[int, Path]] = field(default_factory=list)
     """Each unprivileged owner on the way, outermost first, with the first component that they own."""
     is_redirected: bool = False
-    """Whether one of them could have led the way out of their own folder, by a link or by ``..``."""
+    """Whether one of these owners could have redirected the path out of their folder, by a symlink or ``..``.
+    """
 
     def add_owner(self, entry: Path, status: os.stat_result) -> None:
         if status.st_uid in _privileged_uids() or (self.owners and self.owners[-1][0] == status.st_uid):
             return
-        # Nobody can create or move another user's private folder, so root has put it there. A file or a
-        # link's target, however, is the first user's choice, and would let them pick whom root becomes.
+        # Only root can have put one user's private folder inside another's. A file or a symlink target,
+        # however, is the first user's choice, and would let them pick which user root becomes.
         if self.owners and (self.is_redirected or not stat.S_ISDIR(status.st_mode)):
             first, second = (Account.lookup(uid).name for uid in (self.owners[-1][0], status.st_uid))
             raise UnsafePathError(
@@ -128,9 +131,9 @@ def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = 
 
 
 def require_delegated(path: Path, user: Account) -> None:
-    """Refuse a path that ``user`` chose for root to act on, unless it begins in a folder of that user.
+    """Refuse a path that ``user`` chose for root to act on, unless it lies below a folder of that user.
 
-    ``find_owner`` then yields that user, or one to whom root gave a folder in there; never root.
+    ``find_owner`` then returns that user, or one to whom root gave a subfolder; never root.
 
     Raises:
         UnsafePathError: The path lies elsewhere.
@@ -158,7 +161,7 @@ def resolve_folder(folder: Path) -> Path:
 
 
 def create_folders(folder: Path) -> None:
-    """Create a folder and its parents; root checks each, since a user may have been faster in ``/tmp``.
+    """Create a folder and its parents. Root checks each one, since a user may win the race in ``/tmp``.
 
     Raises:
         UnsafePathError: This process is root, and another user controls one of them.
@@ -168,7 +171,7 @@ def create_folders(folder: Path) -> None:
         if not each.is_dir():
             require_root_only(each)
             each.mkdir(mode=0o755, exist_ok=True)
-    # A name in it, because the folder itself may be a shared one.
+    # Check a name inside the folder, because the folder itself may be shared like /tmp.
     require_root_only(folder / ".new")
 
 
@@ -246,7 +249,7 @@ def become_owner_of(path: Path) -> None:
     if (user := find_owner(path)) is None:
         require_root_only(path, may_be_new=False, recursive=True)
         return
-    # Only root can, and so this is the last moment.
+    # This needs root, so it must come before the switch.
     hide_other_processes()
     drop_privileges(user, path if os.path.isdir(path) else path.parent)
     if not os.access(".", os.X_OK):
@@ -259,7 +262,7 @@ def _detach_terminal() -> None:
 
     Standard input and output, and Ctrl-C, keep working.
     """
-    # A session's leader would hang the terminal up, and has no shell behind it.
+    # For a session leader this would hang up the terminal, and there is no parent shell to protect.
     if os.getsid(0) == os.getpid():
         return
     try:
@@ -283,19 +286,19 @@ def _require_installation(user: Account) -> None:
 
 @cache
 def _privileged_uids() -> frozenset[int]:
-    """Root, and whoever can replace this very code, such as a developer who runs a checkout with sudo."""
+    """Return root and the owners of this code, such as a developer who runs a checkout with sudo."""
     return frozenset({0, *(folder.stat().st_uid for folder in Path(__file__).resolve().parents)})
 
 
 def _resolve(path: Path, *, may_be_new: bool) -> _ResolvedPath:
-    """Resolve a path by descriptors, so that a component that is swapped meanwhile cannot mislead."""
+    """Resolve a path through file descriptors, so that swapping a component meanwhile has no effect."""
     resolution, pending = _ResolvedPath(path), list(reversed(path.absolute().parts))
     folder, is_shared, links = None, False, 0
     with ExitStack() as descriptors:
         while pending:
             name = pending.pop()
             entry = resolution.resolved.parent if name == ".." else resolution.resolved / name
-            # The kernel does not follow a process's links by their text, and its owner changes with execve.
+            # Links under /proc/PID are not resolved by their text, and their owner changes with execve.
             if entry.parent == _PROC and name.isdecimal() and name != os.readlink(_PROC / "self"):
                 raise UnsafePathError(
                     f"root does not use {path}: {entry} is another process. Name the file itself"

@@ -1,20 +1,17 @@
-"""A process gives up, for itself and all that it starts, what it does not need of this machine.
+"""A Linux process sandbox built on Landlock, seccomp and capabilities (``docs/confinement.md``).
 
-Usage, as a program: ``python -m collegium.system.sandbox --read FOLDER --write FOLDER -- COMMAND …``; from
-Python: ``Sandbox(read=…, write=…).command([…])`` is that command line.
+Run ``python -m collegium.system.sandbox --read FOLDER --write FOLDER -- COMMAND ...``, or build that command
+line with ``Sandbox(read=..., write=...).command([...])``. The restrictions apply to all descendants:
 
-What it gives up, and by what of Linux (``docs/confinement.md`` has the whole list):
+* Landlock blocks files other than the listed and the system's shared ones, and TCP ports other than the
+  listed ones. It also blocks tracing, signalling or reading the memory and environment of outside processes.
+* ``no_new_privs`` blocks privilege escalation through programs such as sudo.
+* seccomp blocks Unix sockets (through which container runtimes, systemd and databases take commands) and the
+  kernel's keyrings (which may hold tickets and passwords).
+* A process that stays root loses most capabilities, and a private /proc hides other processes.
 
-* every file but the named ones and those that all programs share; to trace or signal processes outside, to
-  read their memory and environment; TCP to other ports than the named ones: Landlock;
-* to gain rights by starting a program (sudo): ``no_new_privs``;
-* Unix sockets, by which other programs of this machine take orders (containers, systemd, databases), and the
-  kernel's keyrings, in which tickets and passwords may lie: seccomp;
-* root's powers, where it stays root, and the sight of other processes: capabilities, a /proc of its own.
-
-Only the standard library, and nothing of this package: it is started by its file's name,
-which takes a tenth of a second.
-Python's threads keep what they had, so a process confines itself by being started anew, by ``command``.
+This file is run as a script for a fast start, so it imports only the standard library. Existing threads are
+not restricted, which is why a process enters the sandbox by starting anew through ``Sandbox.command``.
 """
 
 import argparse
@@ -30,7 +27,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 NO_SANDBOX_VARIABLE = "COLLEGIUM_NO_SANDBOX"
-"""1 in the environment: where the kernel has no Landlock, processes run unconfined."""
+"""Environment variable; set it to 1 to allow running on a kernel without Landlock."""
 
 _SYSTEM_READ_PATHS = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/proc"),
@@ -61,11 +58,11 @@ _SYSTEM_READ_PATHS = (
     *("/etc/timezone", "/etc/resolv.conf", "/run/NetworkManager/resolv.conf", "/run/systemd/resolve"),
     *("/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/certs", "/etc/ssl/openssl.cnf"),
 )
-"""What every service of a machine may read: programs, libraries, names, certificates; no keys."""
+"""Readable in every sandbox: programs, libraries, name resolution and CA certificates, but no keys."""
 _DEVICES = ("/dev/full", "/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
 _GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
 
-# linux/landlock.h. The number beside a right is the first version of Landlock that knows it.
+# From linux/landlock.h. _FILE_RIGHTS pairs each access right with the first ABI version that has it.
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = (1 << bit for bit in range(4))
 _REMOVE_AND_MAKE = 0b1_1111_1111 << 4
 _MAKE_DEVICES = 1 << 6 | 1 << 11
@@ -86,48 +83,49 @@ _CLONE_NEWNS = 0x20000
 _MS_SLAVE_RECURSIVE = 1 << 19 | 1 << 14
 _CAPABILITY_VERSION = 0x20080522
 _KEPT_CAPABILITIES = 1 << 1 | 1 << 10
-"""Of root's: to open files of other users (Landlock says which), to listen at ports below 1024."""
+"""CAP_DAC_OVERRIDE (Landlock still limits which files) and CAP_NET_BIND_SERVICE."""
 
-# Machine → what seccomp calls it, its numbers of socket, socketpair, and of add_key, request_key, keyctl.
+# Per machine: the AUDIT_ARCH value and the syscall numbers of socket, socketpair, (add_key, request_key,
+# keyctl).
 _SYSTEM_CALLS = {
     "x86_64": (0xC000003E, 41, 53, (248, 249, 250)),
     "aarch64": (0xC00000B7, 198, 199, (217, 218, 219)),
 }
 _IO_URING_SETUP = 425
-"""io_uring_setup, on every machine: it opens sockets without asking ``socket``."""
+"""The same on every machine. io_uring can open sockets without calling ``socket``."""
 _X32_SYSCALL_BIT = 0x40000000
-"""From here on x86_64 has the same calls again (x32)."""
+"""From this number on, x86_64 offers the same syscalls again (x32 ABI)."""
 _SOCKET_FAMILIES = (2, 10, 16)
-"""IPv4, IPv6, and netlink, by which the C library asks for the machine's own addresses."""
+"""IPv4, IPv6 and netlink, which the C library uses to look up the machine's own addresses."""
 _PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, 5), 0xF
-"""Of pairs of sockets: those that stay connected to each other. Datagrams can go from a pair to anybody."""
+"""SOCK_STREAM and SOCK_SEQPACKET pairs stay connected to each other; a datagram pair can send anywhere."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 class SandboxError(Exception):
-    """The process cannot be confined as it was asked for; the message says why."""
+    """The sandbox cannot be set up as requested."""
 
 
 @dataclass(frozen=True)
 class Sandbox:
-    """What a process and all that it starts keep, beside what every program needs."""
+    """What a sandboxed process and its descendants may access, in addition to the system's shared files."""
 
     read: tuple[Path, ...] = ()
-    """Files and folders that must be there."""
+    """Readable files and folders; they must exist."""
     write: tuple[Path, ...] = ()
-    """Folders in which it may also write, and files."""
+    """Readable and writable files and folders; they must exist."""
     connect_ports: tuple[int, ...] | None = None
-    """The TCP ports that it may connect to, and then it may listen at none; None: all."""
+    """The TCP ports it may connect to; it may then listen on none. None leaves TCP unrestricted."""
     unix_sockets: bool = False
-    """Whether it may use Unix sockets; Landlock does not say which."""
+    """Whether it may use Unix sockets. Landlock cannot restrict which ones."""
     gpus: bool = False
-    """Whether it may compute on the machine's GPUs."""
+    """Whether it may use the machine's GPUs."""
     user: str | None = None
-    """Whom it becomes; only root can say so."""
+    """The user to switch to; needs root."""
 
     def command(self, command: Sequence[str]) -> list[str]:
-        """The command line that runs ``command`` confined, as the same process."""
+        """Return a command line that enters this sandbox and then execs ``command``, keeping the pid."""
         options = [f"--read={path}" for path in self.read] + [f"--write={path}" for path in self.write]
         if self.connect_ports is not None:
             options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
@@ -137,13 +135,13 @@ class Sandbox:
 
 
 def landlock_version() -> int:
-    """The version (ABI) of Landlock that the running kernel offers; 0: none."""
+    """Return the running kernel's Landlock ABI version, or 0 if it has no Landlock."""
     version: int = _LIBC.syscall(_CREATE_RULESET, None, ctypes.c_size_t(0), 1)
     return max(0, version)
 
 
 def describe_sandbox_support() -> tuple[bool, str]:
-    """Whether processes can be confined here, and a sentence that says how far."""
+    """Return whether the kernel supports the sandbox, and a message that names any gaps."""
     version = landlock_version()
     if not version:
         return False, (
@@ -164,10 +162,10 @@ def describe_sandbox_support() -> tuple[bool, str]:
 
 
 def require_sandbox_support() -> bool:
-    """Whether processes will be confined; False where they cannot be and the operator has allowed that.
+    """Return True if Landlock is available, and False if the operator has allowed running without it.
 
     Raises:
-        SandboxError: they cannot be, and nobody has allowed it.
+        SandboxError: It is unavailable, and ``COLLEGIUM_NO_SANDBOX`` is not 1.
     """
     is_supported, message = describe_sandbox_support()
     if not is_supported and os.environ.get(NO_SANDBOX_VARIABLE) != "1":
@@ -176,10 +174,10 @@ def require_sandbox_support() -> bool:
 
 
 def enter_sandbox(sandbox: Sandbox) -> None:
-    """Confine this thread, and what it starts from now on.
+    """Restrict the calling thread and everything it starts from now on. This cannot be undone.
 
     Raises:
-        SandboxError: it cannot be done; the process may have lost some rights already.
+        SandboxError: A step failed; the process may already have lost some privileges.
     """
     landlocked = require_sandbox_support()
     if os.geteuid() == 0:
@@ -197,7 +195,7 @@ def enter_sandbox(sandbox: Sandbox) -> None:
 
 
 def _create_ruleset(sandbox: Sandbox, version: int) -> int:
-    """Landlock's rules, as a descriptor."""
+    """Build the Landlock ruleset and return its file descriptor."""
     files = sum(rights for since, rights in _FILE_RIGHTS if version >= since)
     restrict_network = sandbox.connect_ports is not None and version >= _NETWORK_SINCE
     handled = [
@@ -206,7 +204,7 @@ def _create_ruleset(sandbox: Sandbox, version: int) -> int:
         (_SCOPE_ABSTRACT_SOCKETS | _SCOPE_SIGNALS) * (version >= _SCOPES_SINCE),
     ]
     attributes = struct.pack("3Q", *handled)
-    # An older kernel knows a shorter structure, and takes the longer one where the rest is zero.
+    # An older kernel expects a shorter struct, but accepts this one if the extra fields are zero.
     ruleset = _check_result(
         "Landlock", _LIBC.syscall(_CREATE_RULESET, attributes, ctypes.c_size_t(len(attributes)), 0)
     )
@@ -221,13 +219,13 @@ def _create_ruleset(sandbox: Sandbox, version: int) -> int:
 
 def _allowed_paths(sandbox: Sandbox) -> Iterator[tuple[Path, int]]:
     yield from _existing([*_SYSTEM_READ_PATHS, *interpreter_folders()], _READ)
-    # ``collegium.http.ca_bundle``; never a folder, in which keys might lie.
+    # See collegium.http.ca_bundle. Only a file is allowed, because a folder might contain keys.
     yield from _existing(filter(os.path.isfile, [os.environ.get("COLLEGIUM_CA_FILE", "")]), _READ)
     yield from _existing(_DEVICES, _USE_DEVICE)
     if sandbox.gpus:
         yield from ((path, _USE_DEVICE) for pattern in _GPU_DEVICES for path in Path("/dev").glob(pattern))
-        # NVIDIA's driver gives up where it cannot write the names of its threads there. Root could write
-        # the kernel's settings there too.
+        # NVIDIA's driver fails unless it can write its thread names to /proc. Root is not allowed to, because
+        # it could then change kernel settings too.
         if os.geteuid() != 0 or sandbox.user is not None:
             yield Path("/proc"), _WRITE_FILE
     yield from ((path, _READ) for path in sandbox.read)
@@ -239,13 +237,13 @@ def _existing(paths: Iterable[str | Path], rights: int) -> Iterator[tuple[Path, 
 
 
 def interpreter_folders() -> list[Path]:
-    """Where this Python, its libraries and this project's packages are."""
+    """Return the folders of this Python, its libraries and Collegium's packages."""
     # Not sys.prefix: without ``site`` it does not name the virtual environment.
     environment = Path(sys.executable).parents[1]
     folders = [Path(sys.base_prefix), *([environment] if (environment / "pyvenv.cfg").exists() else [])]
     root = Path(__file__).resolve().parents[2]
     if not any(root.is_relative_to(folder) for folder in folders):
-        # Installed as a link to its sources, among which other things may lie.
+        # An editable install: allow only the packages, because the checkout may contain other files.
         folders += [module.parent for module in root.glob("*/__init__.py")]
     return folders
 
@@ -265,9 +263,10 @@ def _allow_path(ruleset: int, path: Path, rights: int) -> None:
 
 
 def hide_other_processes() -> None:
-    """Mount a /proc that shows a process only those that it may trace, which are those of its confinement.
+    """Mount a private /proc that shows only processes that the viewer may trace. Needs root.
 
-    In a container root may not; then it sees other processes' command lines, as every user does.
+    Does nothing where root cannot create a mount namespace, as in a container. Other processes' command lines
+    then stay visible, as they are to every user.
     """
     if _LIBC.unshare(_CLONE_NEWNS) != 0:
         return
@@ -297,13 +296,7 @@ def _drop_capabilities() -> None:
 
 
 def _install_seccomp_filters(*, unix_sockets: bool) -> None:
-    """Have the calls for keyrings fail and, unless permitted, those for Unix sockets.
-
-    Pairs of sockets stay possible, of the kinds that stay connected to each other.
-
-    Raises:
-        SandboxError: on a machine whose system calls are not known here.
-    """
+    """Deny the keyring syscalls and, unless allowed, Unix sockets other than connected pairs."""
     if platform.machine() not in _SYSTEM_CALLS:
         raise SandboxError(f"Unix sockets and keyrings cannot be refused on {platform.machine()}")
     architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
@@ -324,11 +317,11 @@ def _deny_syscall(
     argument: int = 0,
     mask: int = 0xFFFFFFFF,
 ) -> None:
-    """Have a system call fail, but for some values of one of its arguments."""
+    """Install a BPF filter that fails a syscall with EACCES unless one argument has an allowed value."""
     load, bitwise_and, equal, at_least, ret = 0x20, 0x54, 0x15, 0x35, 0x06
     deny = 7 + len(allowed_values)
     allow = deny + 1
-    # Each line: what, the line to go to when it is so, the one when it is not, the value.
+    # Each instruction: opcode, line to jump to if true, line to jump to if false, operand.
     program = [
         (load, 1, 1, 4),  # the architecture
         (equal, 2, deny, architecture),
@@ -342,7 +335,7 @@ def _deny_syscall(
         (ret, 0, 0, 0x7FFF0000),
     ]
     lines = [
-        # The kernel counts from the next line on.
+        # BPF jump offsets are relative to the next instruction.
         struct.pack("HBBI", what, *(to - line if what in (equal, at_least) else 0 for to in (yes, no)), value)
         for line, (what, yes, no, value) in enumerate(program, start=1)
     ]
@@ -374,7 +367,7 @@ def _parse_arguments() -> argparse.Namespace:
 
 
 def main() -> None:
-    """Confine this process and become the command."""
+    """Enter the sandbox that the command line describes, and exec the command."""
     arguments = _parse_arguments()
     ports = tuple(arguments.connect or ()) if arguments.connect or arguments.no_network else None
     try:

@@ -1,6 +1,6 @@
-"""The one settings file of a machine: where it is, how it is read and written.
+"""Finding, reading and writing a machine's TOML settings file.
 
-It is TOML. Its comments, and the reference in the documents, are the docstrings of its model's fields.
+The comments in a generated file, and the settings reference, come from the docstrings of the model's fields.
 """
 
 import os
@@ -29,18 +29,26 @@ _COMMENT_CHARACTERS = 100
 
 
 class InvalidSettingsError(ProtocolError):
-    """A settings file is missing, is not TOML, or a setting in it is wrong."""
+    """A settings file is missing, is not valid TOML, or contains an invalid setting."""
 
     code = "bad_settings"
 
 
 def default_folder(machine: Machine) -> Path:
-    """Where ``init`` puts everything unless it is told otherwise."""
+    """Return the default folder of ``init``: below /var/lib for root, otherwise in the home folder."""
     return _system_folder(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
 
 
 def find_settings(machine: Machine, given: Path | None) -> Path:
-    """The file that was given, else the one at a usual place. Raises InvalidSettingsError."""
+    """Locate ``node.toml`` or ``hospital.toml``.
+
+    Args:
+        machine: Which of the two to find.
+        given: The file or its folder; None searches the default folders.
+
+    Raises:
+        InvalidSettingsError: Nothing was given, and no default folder has the file.
+    """
     name = f"{machine}.toml"
     if given is not None:
         return (given / name if os.path.isdir(given) else given).absolute()
@@ -56,13 +64,19 @@ def find_settings(machine: Machine, given: Path | None) -> Path:
 def read_settings(
     model: type[_Model], path: Path, table: str | None = None, *, delegated: Collection[str] = ()
 ) -> _Model:
-    """The settings in a file, or in one table of it. Relative paths start at the file's folder.
+    """Read and validate a settings file. Relative paths are resolved against the file's folder.
 
-    Root reads them only if no other user controls the file or a path that it names. The paths of the
-    ``delegated`` settings are exempt: root becomes their owner before it uses them.
+    Root reads it only if no other user controls the file or a path that it names.
+
+    Args:
+        model: The pydantic model of the settings.
+        path: The TOML file.
+        table: The table to read; None reads the whole file.
+        delegated: Path settings that are exempt from that check, because root switches to their owner before
+            using them.
 
     Raises:
-        InvalidSettingsError: the message names the file and the line or the setting.
+        InvalidSettingsError: The file is unusable; the message names the line or the setting.
     """
     document = _load_toml(path)
     try:
@@ -92,7 +106,11 @@ def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
 
 
 def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
-    """What a file sets, unchecked but for the names. Raises InvalidSettingsError."""
+    """Read a settings file without validating the values; every key must be in ``names``.
+
+    Raises:
+        InvalidSettingsError: The file is unusable or has an unknown key.
+    """
     values = _load_toml(path)
     for name in values:
         require_known(name, names, str(path))
@@ -100,20 +118,29 @@ def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
 
 
 def require_known(name: str, names: Collection[str], where: str) -> None:
-    """Refuse a name that is no setting, and say the nearest that is. Raises InvalidSettingsError."""
+    """Reject an unknown setting name, and suggest the closest known one.
+
+    Args:
+        name: The name to check.
+        names: The known names.
+        where: The file or option that it came from, for the message.
+
+    Raises:
+        InvalidSettingsError: The name is unknown.
+    """
     if name not in names:
         (nearest,) = get_close_matches(name.lower().removeprefix("collegium_"), names, n=1, cutoff=0)
         raise InvalidSettingsError(f"{where}: there is no setting {name!r}; the nearest is {nearest}")
 
 
 def resolve_paths(folder: Path, settings: _Model) -> _Model:
-    """The settings with their relative paths starting at ``folder``."""
+    """Return a copy of the settings with relative paths resolved against ``folder``."""
     paths = {name: folder / value for name, value in settings if isinstance(value, Path)}
     return settings.model_copy(update=paths)
 
 
 def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
-    """TOML with every setting under its explanation; one without a value is a comment, with an example."""
+    """Render settings as TOML, each below its description. Unset ones are commented out, with an example."""
     parts = []
     for name, field in _documented_fields(model):
         lines = textwrap.wrap(_description(field), _COMMENT_CHARACTERS, break_on_hyphens=False)
@@ -127,7 +154,7 @@ def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
 
 
 def render_reference(model: type[BaseModel]) -> str:
-    """A Markdown table of the settings."""
+    """Render a model's settings as a Markdown table."""
     rows = ["| setting | if it is left out | what it is |", "|---|---|---|"]
     for name, field in _documented_fields(model):
         if field.is_required():
@@ -157,7 +184,7 @@ def _system_folder(machine: Machine) -> Path:
 
 
 def _documented_fields(model: type[BaseModel]) -> Iterator[tuple[str, FieldInfo]]:
-    """Those with an explanation; a table has none, its own settings have."""
+    """Yield the fields that have a description, which leaves out nested tables."""
     return ((name, field) for name, field in model.model_fields.items() if field.description)
 
 

@@ -1,6 +1,6 @@
-"""Text files that people edit or pass on: settings, policies, drafts, tokens, invites, orders, keys.
+"""Reading of text files that users edit or copy: settings, policies, drafts, tokens, invites and keys.
 
-Editors and shells add byte order marks, write UTF-16, and end lines in their own ways. None of that counts.
+Editors and shells add byte order marks, write UTF-16 and use different line endings; all are accepted.
 """
 
 import codecs
@@ -11,10 +11,10 @@ MAX_BYTES = 1 << 20
 
 
 def decode_text(data: bytes) -> str:
-    """The text in a file's bytes, without a byte order mark, each line ended by a line feed.
+    """Decode UTF-8 or UTF-16, drop the byte order mark, and normalize line endings to LF.
 
     Raises:
-        OSError: it is neither UTF-8 nor UTF-16 with a mark; nothing of the file is quoted.
+        OSError: The data is neither UTF-8 nor UTF-16 with a byte order mark. The message quotes none of it.
     """
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
@@ -25,10 +25,10 @@ def decode_text(data: bytes) -> str:
 
 
 def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
-    """The text of a small file, as ``decode_text`` gives it.
+    """Read a text file of at most ``max_bytes`` and decode it with ``decode_text``.
 
     Raises:
-        OSError: it cannot be read, is too large, or is no text; ``strerror`` says which.
+        OSError: The file is unreadable, too large or not text; ``strerror`` says which.
     """
     with path.open("rb") as file:
         data = file.read(max_bytes + 1)

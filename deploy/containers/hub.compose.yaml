@@ -1,6 +1,6 @@
-# A hub on one machine: docs/containers.md. All its files are in ./hub; each part is given only its own.
+# A hub on one machine (docs/containers.md). Its files are in ./hub; each service mounts only those it needs.
 
-x-confined: &confined
+x-hardened: &hardened
   image: localhost/collegium-hub:${COLLEGIUM_VERSION:-0.1.0}
   read_only: true
   cap_drop: [ALL]
@@ -8,16 +8,16 @@ x-confined: &confined
   tmpfs: [/tmp]
 
 x-part: &part
-  <<: *confined
+  <<: *hardened
   network_mode: service:loopback
   depends_on: [loopback]
   restart: always
 
 services:
-  # Does nothing but hold the network that the parts share, so that each can be started again by itself.
-  # API and SuperLink listen on its loopback interface, which no other container reaches.
+  # Only holds the shared network namespace, so that each service can restart independently. API and SuperLink
+  # listen on its loopback interface, which other containers cannot reach.
   loopback:
-    <<: *confined
+    <<: *hardened
     entrypoint: [tini, --, sleep, infinity]
     ports: ["${HUB_PORT:-443}:8443"]
     restart: always
@@ -45,7 +45,7 @@ services:
       - ./hub/coordinator:/hub/coordinator
       - ./hub/flower:/hub/flower
 
-  # These two talk to strangers. They get no key of the relayer, and not hub.toml with its passwords.
+  # These two face unauthenticated clients, so they get neither the relayer's key nor hub.toml (passwords).
   superlink:
     <<: *part
     command: [hub, start, --only, superlink]

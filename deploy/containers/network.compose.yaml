@@ -1,21 +1,21 @@
-# A network's node and one hospital: docs/containers.md. On each machine, start only the services that belong there.
+# A network's node and one hospital (docs/containers.md). On each machine, start only its own services.
 
-x-confined: &confined
+x-hardened: &hardened
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
   tmpfs: [/tmp]
 
 x-node: &node
-  <<: *confined
+  <<: *hardened
   image: localhost/collegium-node:${COLLEGIUM_VERSION:-0.1.0}
 
 x-hospital: &hospital
-  <<: *confined
+  <<: *hardened
   image: localhost/collegium-hospital:${COLLEGIUM_VERSION:-0.1.0}
 
 services:
-  # The signer, and what answers the hub. It has neither the server's key nor the authority's.
+  # The signer and the SuperNode. They get neither the server's key nor the CA's.
   node:
     <<: *node
     command: [node, start, --only, signer, --only, supernode]
@@ -25,7 +25,7 @@ services:
       - ./node/node.toml:/node/node.toml:ro
       - ./federation/admin:/node/federation/admin
 
-  # What the hospitals connect to. It has nothing of the node's.
+  # The NVFlare server that hospitals connect to. It gets none of the node's files.
   server:
     <<: *node
     entrypoint: [tini, --, python, -P, -m, tier_local]
@@ -34,7 +34,7 @@ services:
     ports: ["${SERVER_PORT:-8102}:${SERVER_PORT:-8102}"]
     networks:
       default:
-        # The node asks for the name that the server's certificate has.
+        # The node connects to the name in the server's certificate.
         aliases: ["${SERVER_HOST:-server}"]
     volumes:
       - ./federation/server:/node/federation/server

@@ -1,1 +1,1 @@
-"""``collegium hub``: API, worker, SuperLink and proxy of one machine, from one settings file."""
+"""``collegium hub``: set up and run the API, worker, SuperLink and proxy from one settings file."""

@@ -1,4 +1,4 @@
-"""``collegium hub backup``: the data of a running hub in one folder, and its keys in another."""
+"""``collegium hub backup``: copy a running hub's data to one folder and its keys to another."""
 
 import hashlib
 import shutil
@@ -32,7 +32,7 @@ _FAR_FUTURE_UNIX_S = 1 << 40
 
 
 class BackupManifest(BaseModel):
-    """What a backup says of itself."""
+    """The contents of ``backup.json``, which describes a data backup."""
 
     format: Literal["collegium.backup/1"] = "collegium.backup/1"
     time_unix_s: int
@@ -42,11 +42,15 @@ class BackupManifest(BaseModel):
     database_sha256: str
     artifacts: tuple[str, ...]
     damaged: tuple[str, ...]
-    """Artifacts whose bytes had another digest: they are left out."""
+    """Artifacts that were left out because their bytes did not match their digest."""
 
     @classmethod
     def read(cls, folder: Path) -> "BackupManifest":
-        """That of a folder, whose database is as it was written. Raises OSError, CommandError."""
+        """Read a backup's manifest and verify the checksum of its database dump.
+
+        Raises:
+            CommandError: The folder is not a backup, or the dump is damaged.
+        """
         try:
             backup = cls.model_validate_json((folder / _MANIFEST).read_bytes())
         except (FileNotFoundError, ValidationError):
@@ -59,18 +63,27 @@ class BackupManifest(BaseModel):
 
 
 def open_backup_artifacts(folder: Path) -> ArtifactStore:
-    """Those of a backup."""
+    """Open the artifact store inside a backup folder."""
     return FolderArtifactStore(folder / "artifacts", 1 << 62)
 
 
 def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> BackupManifest:
-    """Write database and artifacts into a new folder. Raises OSError, CommandError."""
+    """Back up the database and the artifacts while the hub may be running.
+
+    Args:
+        settings: The hub's settings.
+        out: A new folder; it appears only when the backup is complete.
+        with_artifacts: False backs up only the database.
+
+    Raises:
+        CommandError: The database is empty or cannot be dumped, ``out`` exists, or a restore is unfinished.
+    """
     require_no_restore(settings)
     if (revision := steps.read_schema_revision(settings)) is None:
         raise bad_input("the database is empty, and there is nothing to save: check database_url", "no_hub")
     with _atomic_folder(out) as folder:
         time_unix_s, database = int(time.time()), folder / dump_file_name(settings)
-        # The database first: an artifact is stored before anything names it.
+        # Dump the database first: every artifact that it refers to is already stored.
         dump_database(settings, database)
         hub, copies, saved, damaged = find_service_user(settings), open_backup_artifacts(folder), [], []
         with acting_as(hub):
@@ -83,7 +96,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
             except ArtifactDigestMismatch:
                 damaged.append(digest)
             except NotFound:
-                continue  # swept meanwhile, because nothing names it
+                continue  # garbage-collected meanwhile, so nothing refers to it
         facts = {"database": database.name, "database_sha256": _sha256(database)}
         backup = BackupManifest.model_validate(
             {"time_unix_s": time_unix_s, "revision": revision, "deployment": settings.deployment()}
@@ -106,7 +119,7 @@ def _read_as(user: SystemUser | None, store: ArtifactStore, digest: str) -> Iter
 
 
 def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, SystemUser | None]]:
-    """By their names in a backup: the files that cannot be made again, each with its mode and owner."""
+    """Return path, mode and owner of each file that cannot be regenerated, by its name in a key backup."""
     hub = find_service_user(settings)
     files = {
         "relayer": (settings.relayer_key_file, PRIVATE_MODE, hub),
@@ -122,7 +135,16 @@ def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, in
 
 
 def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
-    """Write the keys into a new folder, with hub.toml and its passwords. Raises OSError, CommandError."""
+    """Back up the keys and hub.toml, unencrypted.
+
+    Args:
+        settings: The hub's settings.
+        config: The path of hub.toml.
+        out: A new folder; it appears only when the backup is complete.
+
+    Raises:
+        CommandError: ``out`` exists.
+    """
     with _atomic_folder(out) as folder:
         install_file(folder / "hub.toml", config.read_bytes(), PRIVATE_MODE)
         for name, (file, _, owner) in list_key_files(settings, config).items():
@@ -134,18 +156,18 @@ def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
 
 
 def require_new_folder(out: Path) -> None:
-    """Raises CommandError unless a backup can have that name."""
+    """Raise ``CommandError`` if the backup's destination already exists."""
     if out.exists():
         raise bad_input(f"{out} exists already; a backup goes into a new folder", "bad_file")
 
 
 @contextmanager
 def _atomic_folder(out: Path) -> Iterator[Path]:
-    """A folder that has its name only when it is whole, and on the disk."""
+    """Yield a temporary folder that is durably renamed to ``out`` if the block succeeds."""
     require_new_folder(out)
     folder = out.with_name(PARTIAL_PREFIX + out.name)
     create_folders(out.parent)
-    shutil.rmtree(folder, ignore_errors=True)  # of a run that was killed
+    shutil.rmtree(folder, ignore_errors=True)  # left by a killed run
     folder.mkdir(mode=0o700)
     try:
         yield folder

@@ -1,6 +1,6 @@
-"""Certificates that a hub makes itself, and a handshake that shows whether one will do.
+"""The hub's own CA and TLS certificates, and a test handshake that validates any certificate.
 
-A key is written before its certificate and kept, so whoever is killed in between can go on.
+A key is written before its certificate and then reused, so an interrupted run can be repeated.
 """
 
 import ipaddress
@@ -29,7 +29,7 @@ from orchestrator.cli.system_users import SystemUser, acting_as
 _CLOCK_SKEW = timedelta(days=1)
 _INTERNAL_LIFETIME = timedelta(days=3650)
 _PUBLIC_LIFETIME = timedelta(days=820)
-"""Apple's systems take no server's certificate that lasts more than 825 days."""
+"""Apple's systems reject server certificates that are valid for more than 825 days."""
 _CA_KEY_USAGE = x509.KeyUsage(
     digital_signature=False,
     content_commitment=False,
@@ -44,12 +44,12 @@ _CA_KEY_USAGE = x509.KeyUsage(
 
 
 def key_path(certificate: Path) -> Path:
-    """Where the key of a certificate of the hub's own making is."""
+    """Return the path of the private key for a certificate that the hub created."""
     return certificate.with_suffix(".key")
 
 
 def ensure_ca(file: Path) -> bool:
-    """Make the hub's own authority, unless it is there; whether it was made. Raises OSError."""
+    """Create the hub's own CA certificate and key unless ``file`` exists; return whether it was created."""
     if file.exists():
         return False
     key = _ensure_key(key_path(file))
@@ -66,13 +66,22 @@ def ensure_ca(file: Path) -> bool:
 def ensure_certificate(
     file: Path, hosts: tuple[str, ...], ca_file: Path | None, owner: SystemUser | None = None
 ) -> bool:
-    """Make a server's certificate, signed by itself without an authority; whether it was made.
+    """Create or renew a server certificate.
 
-    One that is there is replaced only if it is of this making, and ends soon or has other names.
+    An existing one is replaced only if it has the same issuer, and expires soon or has different host names.
+
+    Args:
+        file: The certificate; its key is at ``key_path(file)``.
+        hosts: The DNS names and IP addresses that it is valid for.
+        ca_file: The certificate of the CA that signs it; None makes it self-signed.
+        owner: The owner of the key file; None is the current user.
+
+    Returns:
+        Whether a certificate was written.
 
     Raises:
-        OSError: a file cannot be read or written.
-        ValueError: a file is no certificate, or no key.
+        OSError: A file cannot be read or written.
+        ValueError: An existing file is not a valid certificate or key.
     """
     names = x509.SubjectAlternativeName([_alternative_name(host) for host in hosts])
     issuer = None if ca_file is None else load_certificates(ca_file)[0]
@@ -97,7 +106,11 @@ def ensure_certificate(
 
 
 def load_certificates(file: Path) -> list[x509.Certificate]:
-    """Those in a file, the server's first. Raises OSError, ValueError."""
+    """Load the PEM certificates in a file, in order.
+
+    Raises:
+        ValueError: The file contains none.
+    """
     try:
         return x509.load_pem_x509_certificates(file.read_bytes())
     except ValueError:
@@ -105,10 +118,17 @@ def load_certificates(file: Path) -> list[x509.Certificate]:
 
 
 def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: str) -> str | None:
-    """Why a client that trusts the authority (None: the system's) would not take a server with these files.
+    """Run an in-memory TLS handshake and return why a client would reject the server, or None.
+
+    Args:
+        certificate: The server's certificate chain.
+        key: The server's private key.
+        ca_file: The CA that the client trusts; None uses the system's trust store.
+        host: The host name that the client expects.
 
     Raises:
-        OSError, ValueError: a file cannot be read, or is no certificate.
+        OSError: A file cannot be read.
+        ValueError: A file contains no certificate.
     """
     for file in (certificate, *([ca_file] if ca_file else [])):
         load_certificates(file)

@@ -1,4 +1,4 @@
-"""All that the hub's commands ask of the chain, or do there."""
+"""Chain access of the ``hub`` commands: contract deployment and health checks."""
 
 from collections.abc import Iterator, Sequence
 from typing import Annotated
@@ -24,12 +24,12 @@ from orchestrator.chain.deploy import deploy
 from orchestrator.settings import Settings
 
 DEPLOYMENT_GAS = 30_000_000
-"""Of all contracts together, with room to spare."""
+"""Gas for deploying all contracts, with a safety margin."""
 _CHECKS = {"ok": ok, "warning": note, "failed": failed}
 
 
 class DeploymentPlan(BaseModel):
-    """What the contracts of a new consortium are made with."""
+    """Parameters for deploying a new consortium's contracts; see ``collegium hub init --help``."""
 
     members: tuple[str, ...]
     threshold: Annotated[int, Field(ge=1)]
@@ -42,12 +42,22 @@ class DeploymentPlan(BaseModel):
 
 
 def read_relayer_address(settings: Settings) -> str:
-    """The address of the hub's account. Raises ChainKeyError, SettingsError."""
+    """Return the address of the relayer, the account with which the hub pays gas.
+
+    Raises:
+        ChainKeyError: The key file is missing, invalid or not private.
+        SettingsError: No key file is configured.
+    """
     return derive_address(read_key(settings.relayer_key()))
 
 
 def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
-    """Deploy the contracts at the relayer's cost. Raises CommandError, ChainError."""
+    """Deploy the contracts, paid for by the relayer.
+
+    Raises:
+        CommandError: The relayer is a council member or lacks funds, or the RPC endpoint is unsuitable.
+        ChainError: An RPC request or a transaction failed.
+    """
     relayer, chain = read_relayer_address(settings), Rpc(settings.chain_rpc_url())
     if relayer in plan.members:
         raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
@@ -78,7 +88,12 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
 
 
 def require_contracts(rpc_url: str, deployment: Deployment) -> None:
-    """See that the chain has the deployment, with this version's code. Raises CommandError, ChainError."""
+    """Verify that the deployment's addresses hold this version's contract code.
+
+    Raises:
+        CommandError: They do not.
+        ChainError: The chain cannot be read.
+    """
     try:
         check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
     except MismatchError as error:
@@ -87,7 +102,12 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
 
 
 def check_chain(settings: Settings) -> Iterator[Check]:
-    """Endpoints, clock, code, the relayer's right and its gas. Raises CommandError, ChainError."""
+    """Check the RPC endpoints, clock skew, contract code, randomness, and the relayer's role and balance.
+
+    Raises:
+        CommandError: The contracts are not this version's.
+        ChainError: The chain cannot be read.
+    """
     # An unsuitable chain is a likely reason why `hub init` has not written the deployment file.
     deployment = settings.deployment() if settings.deployment_file.exists() else None
     for setting, url in zip(("rpc_url", "second_rpc_url"), settings.chain_rpc_urls(), strict=False):
@@ -122,5 +142,5 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
 
 
 def read_anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
-    """What these accounts have anchored of the audit log. Raises ChainError."""
+    """Return the audit log epochs that the accounts ``senders`` have anchored on chain."""
     return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

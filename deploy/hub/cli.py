@@ -1,4 +1,4 @@
-"""``collegium hub …``: set up, check, run, save and upgrade the hub on this machine."""
+"""``collegium hub``: set up, check, run, back up and upgrade the hub on this machine."""
 
 import os
 from collections.abc import Iterable
@@ -72,7 +72,7 @@ def init(
     ] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Make all that a hub needs and lacks. Run again, it goes on where it ended."""
+    """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
     from deploy.hub.init import initialise, validate_plan
 
     if bool(member) != bool(threshold) or (member and deployment):
@@ -121,7 +121,7 @@ def init(
 
 @app.command()
 def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
-    """Try in small all that the hub will do, and say what to mend. Exit code 1: something failed."""
+    """Check the hub's setup and say how to fix any problem. Exits with 1 if a check fails."""
     from collegium.system.checks import failed
     from deploy.hub.doctor import run_checks
 
@@ -142,7 +142,7 @@ def start(
     ] = None,
     _config: ConfigOption = None,
 ) -> None:
-    """Run API, worker, SuperLink and proxy in the foreground; each is started again when it dies."""
+    """Run the API, worker, SuperLink and proxy in the foreground, restarting any that exits."""
     from deploy.hub.components import supervise_components
     from deploy.hub.ports import is_port_in_use
     from deploy.hub.proxy import find_nginx
@@ -151,13 +151,13 @@ def start(
     from orchestrator.monitoring.logs import configure_logs
 
     if only in (Component.SUPERLINK, Component.PROXY) and os.environ.get("COLLEGIUM_CONFIG") == "":
-        # In a container these two are not given hub.toml, and the environment says all that they need.
+        # In a container these two get no hub.toml; their settings come from the environment.
         exec_component(only, load_hub_settings())
     settings, config = _load_hub()
     os.environ["COLLEGIUM_CONFIG"] = str(config)
     if only is not None:
         exec_component(only, settings)
-    # What no second start mends.
+    # Fail early on problems that a restart cannot fix.
     require_no_restore(settings)
     find_nginx()
     with acting_as(find_service_user(settings)):
@@ -178,7 +178,7 @@ def backup(
     keys_out: Annotated[Path | None, typer.Option(help="A new folder for keys and hub.toml.")] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Save the hub, while it runs. Keep the keys elsewhere than the data."""
+    """Back up the hub; it may keep running. Store the keys separately from the data."""
     from deploy.hub.backup import back_up_data, back_up_keys, require_new_folder
     from orchestrator.cli.system_users import acting_as, find_service_user
 
@@ -216,7 +216,7 @@ def restore(
     replace: Annotated[bool, typer.Option("--replace", help="Throw away what the database holds.")] = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """Make a hub that does not run what a backup says. It catches up with the chain when it is started."""
+    """Restore a stopped hub from a backup, and bring it up to date with the chain."""
     from deploy.hub.restore import restore as run
 
     created = _report_steps(run(_target_config(), folder.absolute(), keys, may_replace=replace))
@@ -231,7 +231,7 @@ def upgrade(
     backup_out: Annotated[Path | None, typer.Option(help="A new folder; else one in state_folder.")] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
-    """After another version was installed: save the database, migrate it, and make the files anew."""
+    """After installing a new version: back up and migrate the database, and regenerate service files."""
     from deploy.hub.upgrade import upgrade as run
 
     created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute()))

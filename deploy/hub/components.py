@@ -1,6 +1,7 @@
-"""The four parts of a hub, and how a process becomes one of them.
+"""The hub's four processes, and how each is started.
 
-The files of nginx and of Flower follow from hub.toml and are written at each start: so they are never stale.
+The configuration files of nginx and Flower are regenerated from hub.toml at every start, so they are never
+stale.
 """
 
 import os
@@ -24,13 +25,15 @@ from orchestrator.settings import Settings
 
 COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
 _INHERITED_VARIABLES = (NO_SANDBOX_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
-"""Of our variables, to the parts that strangers talk to. Others may hold the database's password."""
+"""Our only variables that SuperLink and proxy inherit. Both face the internet, and others may hold the database
+password.
+"""
 _RESTART_POLICY = RestartPolicy(initial_delay_s=1.0, max_delay_s=30.0, reset_after_s=60.0)
 _STOP_GRACE_S = 20.0
 
 
 class Component(StrEnum):
-    """A process of the hub."""
+    """One of the hub's processes."""
 
     API = "api"
     WORKER = "worker"
@@ -39,14 +42,14 @@ class Component(StrEnum):
 
     @property
     def user_suffix(self) -> str:
-        """What the name of its user ends in."""
+        """The suffix that is appended to the ``user`` setting to name this component's system user."""
         return {Component.SUPERLINK: system_users.SUPERLINK, Component.PROXY: system_users.PROXY}.get(
             self, system_users.HUB
         )
 
 
 def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
-    """Where the parts listen."""
+    """Return the host and port of each component that listens."""
     return {
         Component.API: (settings.host, settings.port),
         Component.SUPERLINK: ("127.0.0.1", settings.superlink_port),
@@ -65,11 +68,16 @@ def supervise_components() -> None:
 
 
 def exec_component(component: Component, settings: Settings) -> NoReturn:
-    """Replace this process by a part, as that part's user. Raises OSError, CommandError."""
+    """Replace this process with a component, running as that component's user.
+
+    Raises:
+        CommandError: A required setting or nginx is missing, or a restore is unfinished.
+        OSError: A file cannot be written, or the program cannot be executed.
+    """
     require_no_restore(settings)
     user = system_users.find_service_user(settings, component.user_suffix)
     if component is Component.PROXY:
-        # nginx itself gives root up, when it has its port and the certificate's key.
+        # nginx drops root itself, after binding its port and reading the certificate's key.
         proxy = ProxySettings.from_settings(settings)
         proxy.write()
         command = proxy.command()
@@ -85,12 +93,12 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
 
 
 def flower_connection_file(settings: Settings) -> Path:
-    """What tells the worker's ``flwr`` where the SuperLink is. Raises CommandError."""
+    """Return the path of the file that tells the worker's ``flwr`` command where the SuperLink is."""
     return require_setting(settings.flower_home, "flower_home") / "config.toml"
 
 
 def write_flower_connection(settings: Settings) -> None:
-    """Write that file. Raises OSError, CommandError."""
+    """Write the file that tells the worker's ``flwr`` command where the SuperLink is."""
     certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     connection = {"address": f"127.0.0.1:{settings.superlink_port}", "root-certificates": str(certificate)}
     text = "# Generated from hub.toml each time the worker starts.\n"
@@ -99,7 +107,7 @@ def write_flower_connection(settings: Settings) -> None:
 
 
 def superlink_environment(settings: Settings) -> dict[str, str]:
-    """All that SuperLink and coordinators learn of the settings. Raises CommandError."""
+    """Return the environment of the SuperLink and its round coordinators, which cannot read hub.toml."""
     return _environment_without_settings() | {
         "FLWR_HOME": str(superlink_folder(settings)),
         "FLWR_TELEMETRY_ENABLED": "0",

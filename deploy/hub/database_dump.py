@@ -1,4 +1,4 @@
-"""A database in one file, and back: by SQLite's and PostgreSQL's own means, which see one moment of it."""
+"""Consistent database dumps and restores, with SQLite's backup API or ``pg_dump`` and ``pg_restore``."""
 
 import os
 import shutil
@@ -22,30 +22,38 @@ _TIMEOUT_S = 6 * 3600.0
 
 
 def dump_file_name(settings: Settings) -> str:
-    """What the copy of this kind of database is called."""
+    """Return the dump's file name, which depends on the kind of database."""
     return "database.pgdump" if sqlite_file(settings) is None else "database.sqlite3"
 
 
 def dump_database(settings: Settings, dump: Path) -> None:
-    """Write the copy; the hub may run meanwhile. Raises OSError, CommandError."""
+    """Write a snapshot of the database to ``dump``; the hub may keep running.
+
+    Raises:
+        CommandError: The dump failed, or ``pg_dump`` is missing.
+    """
     if (file := sqlite_file(settings)) is None:
         with atomic_writer(dump, is_private=True) as output:
             _run_postgresql_tool(settings, "pg_dump", "--format=custom", stdout=output)
         return
     try:
         with closing(sqlite3.connect(dump)) as target:
-            # The hub's user fills the open copy, and could not create a journal in root's folder.
+            # No journal: the hub's user writes to the open dump, but cannot create files in root's folder.
             target.execute("PRAGMA journal_mode = OFF")
             with acting_as(find_service_user(settings)), closing(sqlite3.connect(file)) as source:
                 source.backup(target)
-            # One file, which is whole by itself.
+            # Leave a single self-contained file, without a write-ahead log.
             target.execute("PRAGMA journal_mode = DELETE")
     except sqlite3.Error as error:
         raise CommandError(f"{file} cannot be copied to {dump}: {error}") from error
 
 
 def restore_database(settings: Settings, dump: Path) -> None:
-    """Put the copy in place of all that the database holds. Raises OSError, CommandError."""
+    """Replace the database's entire contents with ``dump``.
+
+    Raises:
+        CommandError: ``pg_restore`` failed or is missing.
+    """
     file = sqlite_file(settings)
     with dump.open("rb") as source:
         if file is None:
@@ -62,7 +70,7 @@ def restore_database(settings: Settings, dump: Path) -> None:
 
 
 def _drop_tables(settings: Settings) -> None:
-    """Also those of a later version, which the copy does not know."""
+    """Drop all tables, including those of a later version that the dump does not contain."""
     engine, tables = open_engine(settings.database_url, is_patient=True), MetaData()
     try:
         with acting_as(find_service_user(settings)), engine.begin() as connection:
@@ -82,7 +90,7 @@ def _run_postgresql_tool(
     if shutil.which(program) is None:
         raise CommandError(f"{program} is missing: apt-get install postgresql-client")
     url = make_url(settings.database_url)
-    # Every user sees a command line; the password goes by the environment.
+    # Command lines are visible to all users, so pass the password in the environment.
     address = url._replace(drivername="postgresql", password=None).render_as_string()
     result = subprocess.run(
         [program, *options, "--no-password", f"--dbname={address}"],

@@ -1,4 +1,4 @@
-"""``collegium hub doctor``: does in small what the hub will do, as the users that will do it."""
+"""``collegium hub doctor``: try each of the hub's operations as the user that will perform it."""
 
 import os
 import secrets
@@ -64,7 +64,7 @@ print(installed_bundle())
 
 
 def run_checks(settings: Settings, config: Path) -> Checks:
-    """Every check; one that cannot be made has failed, and the others go on."""
+    """Yield the results of all checks. One that raises counts as failed, and the others still run."""
     subjects: dict[str, Callable[[Settings], Checks]] = {
         "settings": partial(_check_settings, config=config),
         "database": _check_database,
@@ -84,7 +84,7 @@ def run_checks(settings: Settings, config: Path) -> Checks:
 
 
 def is_worker_running(settings: Settings) -> bool:
-    """Whether a worker holds the lease. Raises RecordsUnavailable."""
+    """Return whether any worker holds an unexpired lease in the database."""
     with (
         acting_as(find_service_user(settings)),
         closing(open_database(settings)) as database,
@@ -228,7 +228,7 @@ def _check_coordinator(settings: Settings) -> Checks:
     token = require_setting(settings.coordinator_token_file, "coordinator_token_file")
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     with acting_as(find_service_user(settings)), closing(open_database(settings)) as database:
-        # What the worker would do first.
+        # The worker does the same when it starts.
         TokenService(database, SystemClock()).keep_coordinator(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
         raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
@@ -327,7 +327,7 @@ def _check_through_proxy(settings: Settings) -> Checks:
 
 
 def _check_superlink(settings: Settings) -> Check:
-    """Ask as the worker does, but from a folder of its own: the hub's user controls the worker's."""
+    """List the nodes as the worker does, but from a private Flower home: the hub's user controls the worker's."""
     with tempfile.TemporaryDirectory() as home:
         write_flower_connection(settings.model_copy(update={"flower_home": Path(home)}))
         try:

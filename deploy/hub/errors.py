@@ -1,4 +1,4 @@
-"""What libraries raise, as one sentence with the thing and the remedy."""
+"""Translation of exceptions into the errors of the ``hub`` commands."""
 
 import subprocess
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ from orchestrator.settings import SettingsError
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """Turn what goes wrong on a hub's machine into a CommandError."""
+    """Re-raise expected failures in the block as ``CommandError``, with an error code and exit code."""
     try:
         with translate_database_errors():
             yield

@@ -1,4 +1,4 @@
-"""What comes to an end. Each check gives a sentence with the remedy, or None while the end is far."""
+"""Early warnings about certificates, tokens, disk space and gas. Each check returns a message or None."""
 
 import shutil
 import ssl
@@ -19,17 +19,20 @@ from orchestrator.settings import Settings
 
 WARNING_WINDOW_S = 30 * DAY_S
 ROUND_GAS = 5_500_000
-"""Of a round of eight networks with money, rounded up (``contracts/evm/gas.json``)."""
+"""Gas for a round of eight networks with a treasury, rounded up (``contracts/evm/gas.json``)."""
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
 
 def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
-    """Of the certificate that the proxy shows, not the file's: nginx reads that only at its start."""
+    """Return a warning if the CA's, the SuperLink's or the hub's certificate expires within 30 days.
+
+    The hub's is fetched from the running proxy, because nginx reads the file only when it starts.
+    """
     files = {"the authority's": settings.ca_file, "the SuperLink's": settings.superlink_certificate_file}
     texts = {name: file.read_text() for name, file in files.items() if file is not None and file.exists()}
     if settings.certificate_file is not None:
-        with suppress(OSError):  # no node is heard from then, which is said
+        with suppress(OSError):  # the proxy is down; the alert about disconnected nodes covers that
             texts["the hub's"] = ssl.get_server_certificate(settings.proxy_address, timeout=_TIMEOUT_S)
     for name, text in texts.items():
         end = max(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(text.encode()))
@@ -39,7 +42,7 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
 
 
 def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
-    """Of tokens that were made to last; coordinators' are renewed."""
+    """Return a warning if long-lived API tokens expire within 30 days. Coordinator tokens renew themselves."""
     query = select(TokenRecord.id).where(
         TokenRecord.role != "coordinator",
         TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_WINDOW_S,
@@ -50,7 +53,13 @@ def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
 
 
 def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: int) -> str | None:
-    """Whether there is room for as much as came in the last 30 days, and for one largest artifact."""
+    """Return a warning unless there is space for another 30 days of artifacts plus one of maximum size.
+
+    Args:
+        settings: The hub's settings.
+        store: The artifact store, whose growth over the last 30 days is the estimate.
+        now_unix_s: The current time.
+    """
     stored_bytes = new_bytes = 0
     if settings.artifact_bucket_url is None:
         stored_bytes = store.usage().size_bytes
@@ -66,19 +75,25 @@ def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: i
 
 
 def gas_price_wei(chain: Rpc) -> int:
-    """What a unit of gas costs now. Raises ChainError."""
+    """Return the current price of a unit of gas: base fee plus tip."""
     prices = fetch_gas_prices(chain)
     return (prices.base_fee_wei or 0) + prices.tip_wei
 
 
 def count_affordable_rounds(chain: Rpc, account: str) -> int:
-    """How many rounds an account can pay for at today's price. Raises ChainError."""
+    """Return how many rounds an account can pay for at the current gas price."""
     balance_wei, price_wei = chain.request_int("eth_getBalance", account, "latest"), gas_price_wei(chain)
     return balance_wei // (ROUND_GAS * price_wei) if price_wei else 1 << 32
 
 
 def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:
-    """Whether gas for so many rounds is enough for all that are planned, and for 30 at least."""
+    """Return a warning unless the relayer can pay for all planned rounds, and for at least 30.
+
+    Args:
+        rounds: How many rounds the relayer can pay for.
+        relayer: Its address, for the message.
+        tasks: The tasks whose remaining rounds count as planned.
+    """
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
     if rounds >= max(_MIN_ROUNDS, planned):
         return None

@@ -1,4 +1,4 @@
-"""Where the hub keeps what no setting names by itself, and whose each folder and file is."""
+"""The hub's folder layout, and creation of files and folders with the right owner and mode."""
 
 import os
 from pathlib import Path
@@ -18,7 +18,7 @@ Value = TypeVar("Value")
 
 
 def require_setting(value: Value | None, name: str) -> Value:
-    """A setting that a whole hub cannot do without. Raises CommandError."""
+    """Return the value of the setting ``name``, or raise ``CommandError`` if it is not set."""
     if value is None:
         raise bad_input(
             f"{name} is not set in hub.toml; `collegium hub init` writes a whole one", "bad_settings"
@@ -27,46 +27,46 @@ def require_setting(value: Value | None, name: str) -> Value:
 
 
 def superlink_folder(settings: Settings) -> Path:
-    """Flower's folder of the SuperLink."""
+    """Return the SuperLink's ``FLWR_HOME``."""
     return settings.state_folder / "superlink"
 
 
 def registered_nodes_folder(settings: Settings) -> Path:
-    """Where the SuperLink keeps a file for each node, and the proxy looks for it."""
+    """Return the folder in which the SuperLink keeps a file per registered node, for the proxy to check."""
     return superlink_folder(settings) / "nodes"
 
 
 def proxy_folder(settings: Settings) -> Path:
-    """Where nginx's file is."""
+    """Return the folder of nginx's configuration."""
     return settings.state_folder / "proxy"
 
 
 def sqlite_file(settings: Settings) -> Path | None:
-    """The database, if it is a file."""
+    """Return the database file, or None unless the database is SQLite."""
     url = make_url(settings.database_url)
     return Path(url.database) if url.get_backend_name() == "sqlite" and url.database else None
 
 
 def writable_folders(settings: Settings) -> list[Path]:
-    """Those that API and worker write to."""
+    """Return the folders that the API and the worker write to."""
     files = (sqlite_file(settings), settings.coordinator_token_file)
     folders = (settings.artifact_folder, settings.flower_home, *(file and file.parent for file in files))
     return [folder for folder in folders if folder is not None]
 
 
 def make_folders(settings: Settings) -> None:
-    """Make those that are missing. Raises OSError, CommandError."""
+    """Create the hub's missing folders, each with its owner and mode."""
     hub, superlink = find_service_user(settings), find_service_user(settings, SUPERLINK)
     make_folder(settings.state_folder, 0o755)
     make_folder(proxy_folder(settings), 0o755)
-    # The proxy looks there who is a registered node.
+    # Traversable, so that the proxy can look up registered nodes.
     make_folder(superlink_folder(settings), 0o711, superlink)
     if superlink is None:
         # The proxy's container mounts it, maybe before the SuperLink has made it.
         make_folder(registered_nodes_folder(settings), 0o711)
     coordinator = require_setting(settings.coordinator_token_file, "coordinator_token_file").parent
     if hub is not None and superlink is not None:
-        # What the worker writes there gets the SuperLink's group.
+        # Setgid: files that the worker writes here get the SuperLink's group.
         make_folder(coordinator, 0o2750, SystemUser(hub.name, hub.uid, superlink.gid))
     keys = (
         file.parent for file in (settings.relayer_key_file, settings.webhook_key_file) if file is not None
@@ -77,11 +77,16 @@ def make_folders(settings: Settings) -> None:
 
 
 def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> None:
-    """Make a folder, or take an empty one; one with something in it is left as it is.
+    """Create a folder, or take over an empty one. A folder with contents keeps its owner and mode.
+
+    Args:
+        folder: The folder; missing parents are created too.
+        mode: Its permission bits.
+        owner: Its owner; None is the current user.
 
     Raises:
-        UnsafePathError: Root would work where another user than ``owner`` has control.
-        OSError: It cannot be made.
+        UnsafePathError: This process is root, and a user other than ``owner`` controls the path.
+        OSError: The folder cannot be created.
     """
     with acting_as(_user_if_owner(folder.parent, owner)):
         resolve_folder(folder)
@@ -98,11 +103,17 @@ def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> Non
 
 
 def install_file(file: Path, data: bytes, mode: int, owner: SystemUser | None = None) -> None:
-    """Write a file in one step, with its rights.
+    """Write a file atomically, with the given mode and owner.
+
+    Args:
+        file: The destination; missing parents are created.
+        data: The content.
+        mode: Its permission bits.
+        owner: Its owner; None is the current user.
 
     Raises:
-        UnsafePathError: Root would write where another user than ``owner`` has control.
-        OSError: It cannot be written.
+        UnsafePathError: This process is root, and a user other than ``owner`` controls the path.
+        OSError: The file cannot be written.
     """
     if not file.parent.exists():
         make_folder(file.parent, 0o755)

@@ -1,4 +1,4 @@
-"""``collegium hub init``: from what a person chooses to a hub that can be started."""
+"""``collegium hub init``: validate the operator's options and create everything that a hub needs."""
 
 import sys
 from collections.abc import Iterator, Mapping
@@ -31,10 +31,19 @@ _PROMPTS = {
 def initialise(
     config: Path, overrides: dict[str, object], plan: DeploymentPlan | None, existing: Deployment | None
 ) -> steps.Progress:
-    """Make all that is missing. What was chosen is judged before anything is written.
+    """Create whatever the hub is missing. The options are validated before anything is written.
+
+    Args:
+        config: The path of hub.toml; it is created if missing, and never changed.
+        overrides: Settings from the command line.
+        plan: Parameters for new contracts, if any.
+        existing: Already deployed contracts to use instead, if any.
+
+    Yields:
+        A description of each thing that was created.
 
     Raises:
-        CommandError: something cannot be done; what was made stays, and the next run goes on from there.
+        CommandError: A step failed. Completed steps are kept, and the next run continues from there.
     """
     for name in overrides:
         require_known(name, Settings.model_fields, "--set")
@@ -58,7 +67,7 @@ def initialise(
             install_file(
                 steps.deployment_plan_file(config), plan.model_dump_json(indent=2).encode(), PRIVATE_MODE
             )
-        # One that is lost must not be replaced without a word: the council has named its address.
+        # Never replace a lost relayer key silently: the council has authorized its address.
         is_deployed = settings.deployment_file.exists()
         if (
             is_deployed
@@ -81,7 +90,11 @@ def initialise(
 
 
 def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
-    """It, with its addresses in their usual spelling. Raises CommandError."""
+    """Validate a deployment plan and return it with checksummed addresses.
+
+    Raises:
+        CommandError: An address, the council or the token options are invalid.
+    """
     members = tuple(map(parse_address, plan.members))
     if not plan.threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
         raise bad_input(f"name --threshold members or more, each once, at most {MAX_MEMBERS}", "bad_council")
@@ -96,7 +109,11 @@ def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
 
 @contextmanager
 def lock_hub(config: Path) -> Iterator[None]:
-    """Keep a second command from changing the same hub meanwhile. Raises SystemSetupError."""
+    """Lock the folder of hub.toml against concurrent setup commands.
+
+    Raises:
+        SystemSetupError: Another command holds the lock.
+    """
     if not config.parent.exists():
         make_folder(config.parent, 0o755)
     with lock_setup_folder(config.parent):
@@ -134,7 +151,7 @@ def _require_usable(settings: Settings, config: Path, *, is_new: bool) -> None:
 
 
 def _convert_numbers(values: Mapping[str, object], settings: Settings) -> dict[str, object]:
-    """The command line has only text, and numbers are written as numbers."""
+    """Convert command-line strings of numeric settings, so that they are written as TOML numbers."""
     numbers = {name: value for name, value in settings if isinstance(value, int | float)}
     return {
         name: type(numbers[name])(str(value)) if name in numbers else value for name, value in values.items()

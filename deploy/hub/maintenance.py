@@ -1,4 +1,4 @@
-"""The worker's look at its surroundings, on a thread of its own: it never holds up the chain's work."""
+"""The worker's periodic maintenance. It runs on its own thread, so that it never delays chain work."""
 
 import logging
 import time
@@ -45,7 +45,11 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class Maintenance:
-    """Renews the coordinator's token, and keeps Flower's keys and the notices; for the lease's holder."""
+    """Periodic jobs of the worker that holds the lease.
+
+    Renews the coordinator's token, syncs the nodes' Flower keys with the SuperLink, and raises and clears
+    alerts.
+    """
 
     settings: Settings
     database: Database
@@ -54,14 +58,14 @@ class Maintenance:
     chain: Rpc
     relayer: str
     _nodes: SuperLinkNodes | None = None
-    """None while no coordinator can run."""
+    """None while no round coordinator can run."""
     _has_gas: bool = False
     _next_due_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "upkeep"))
     _current_run: Future[None] | None = None
 
     def run_once(self) -> None:
-        """Begin a look unless one is under way; raises what the last one raised."""
+        """Start the due checks in the background unless they still run; re-raise the last run's error."""
         last = self._current_run
         if last is None or last.done():
             self._current_run = self._thread.submit(self.run_due_checks)
@@ -69,11 +73,11 @@ class Maintenance:
                 last.result()
 
     def may_request(self, task: TaskState) -> bool:
-        """Whether a round of the task could be played now."""
+        """Return whether a round of the task could run now: there is gas, and enough nodes are online."""
         return self._has_gas and self._nodes is not None and self._count_online(task) >= task.terms.min_seats
 
     def run_due_checks(self) -> None:
-        """Look at each subject whose turn it is. Raises RecordsUnavailable, LeaseLost."""
+        """Run each check whose interval has passed, and update its alert. Database errors propagate."""
         for subject, interval_s in _INTERVALS_S.items():
             if self._is_due(subject, interval_s):
                 try:
@@ -143,7 +147,7 @@ class Maintenance:
         return "; ".join(short) or None
 
     def _sync_flower_keys(self, home: Path, known: SuperLinkNodes) -> None:
-        """Register admitted nodes' keys; remove those of dismissed ones, also during a round."""
+        """Register the keys of admitted nodes and remove those of dismissed ones, even during a round."""
         with self.database.read() as unit:
             admitted = {node.node: node.admitted for node in unit[ProjectionRepository].nodes()}
             approved = select(EnrolmentRecord).filter_by(status="approved")
@@ -164,7 +168,7 @@ class Maintenance:
                 )
 
     def _run_flower_command(self, what: str, done: str, command: Callable[[], object]) -> None:
-        # Flower's command takes seconds, and may refuse a network's key for ever.
+        # Rate-limited: Flower's command takes seconds, and may reject a key permanently.
         if self._is_due(f"{what} {done}", _REGISTRATION_RETRY_S):
             try:
                 command()

@@ -1,11 +1,15 @@
-"""Whether a port of this machine can be had."""
+"""TCP port availability."""
 
 import errno
 import socket
 
 
 def is_port_in_use(address: tuple[str, int]) -> bool:
-    """Whether something listens there. Raises OSError where this process could not listen anyway."""
+    """Return whether another socket is bound to the host and port.
+
+    Raises:
+        OSError: This process cannot bind to it for another reason, such as a privileged port.
+    """
     try:
         family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         socket.create_server(address, family=family).close()

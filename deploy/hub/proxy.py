@@ -1,4 +1,4 @@
-"""The proxy before the hub: nginx's file, filled in, and the command that starts nginx with it."""
+"""The hub's reverse proxy: nginx's configuration file and command line."""
 
 import os
 import shutil
@@ -24,8 +24,8 @@ _CHECK_TIMEOUT_S = 60.0
 
 
 def find_nginx() -> str:
-    """The program. Raises CommandError."""
-    # Debian keeps it where ordinary users do not look.
+    """Return the path of the nginx executable, or raise ``CommandError`` if it is not installed."""
+    # Debian installs it in /usr/sbin, which is not on an ordinary user's PATH.
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
     if nginx is None:
         raise CommandError("nginx, the proxy before the hub, is missing: apt-get install nginx-light")
@@ -35,7 +35,7 @@ def find_nginx() -> str:
 
 @dataclass(frozen=True)
 class ProxySettings:
-    """What the template leaves open; each field is a name in its braces, in small letters."""
+    """Values for the nginx template; each field fills the placeholder with its name in upper case."""
 
     proxy_folder: Path
     proxy_listen: str
@@ -46,11 +46,11 @@ class ProxySettings:
     superlink_nodes: Path
     api: str
     user: str = "root"
-    """Whom nginx answers as, where root starts it."""
+    """The user of nginx's worker processes, if root starts it."""
 
     @classmethod
     def from_settings(cls, settings: Settings) -> "ProxySettings":
-        """Those of a hub. Raises CommandError."""
+        """Derive the values from the hub's settings, or raise ``CommandError`` if one is missing."""
         host, port, user = settings.proxy_host, settings.proxy_address[1], find_service_user(settings, PROXY)
         listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return cls(
@@ -69,24 +69,28 @@ class ProxySettings:
 
     @property
     def file(self) -> Path:
-        """nginx's."""
+        """The default path of the configuration file."""
         return self.proxy_folder / "nginx.conf"
 
     def write(self, file: Path | None = None) -> None:
-        """Write nginx's file, or one like it. Raises OSError, CommandError."""
+        """Write the configuration to ``file``, or to the default path.
+
+        Raises:
+            CommandError: A value contains a character that nginx would interpret.
+        """
         values = {name.upper(): str(value) for name, value in asdict(self).items()}
         for value in values.values():
             if set(value) & set('$"\\'):
                 raise bad_input(
                     f'nginx takes no $, " or \\ in {value}: choose another folder', "bad_settings"
                 )
-        # nginx has variables of its own, which stay.
+        # safe_substitute leaves nginx's own $variables in place.
         install_file(
             file or self.file, Template(TEMPLATE.read_text()).safe_substitute(values).encode(), PUBLIC_MODE
         )
 
     def command(self, file: Path | None = None) -> list[str]:
-        """What starts nginx in the foreground. Raises CommandError."""
+        """Return the command line that runs nginx in the foreground with ``file``, or the default path."""
         file = file or self.file
         directives = f'daemon off; pid "{file.with_name("nginx.pid")}";'
         if os.geteuid() == 0:
@@ -94,7 +98,11 @@ class ProxySettings:
         return [find_nginx(), "-e", "stderr", "-c", str(file), "-g", directives]
 
     def check(self, file: Path) -> None:
-        """Write the file to another place, and have nginx read it. Raises OSError, CommandError."""
+        """Write the configuration to ``file`` and test it with ``nginx -t``.
+
+        Raises:
+            CommandError: nginx rejects it.
+        """
         self.write(file)
         result = subprocess.run(
             [*self.command(file), "-t", "-q"], capture_output=True, text=True, timeout=_CHECK_TIMEOUT_S

@@ -1,7 +1,7 @@
-"""``collegium hub restore``: a hub from a backup, which may be older than what the chain knows.
+"""``collegium hub restore``: rebuild a hub from a backup, which may be behind the chain.
 
-Tasks, rounds and members are read from the chain again. The audit log cannot be: it goes on behind the last
-row that was anchored, with a row that says which are lost.
+Tasks, rounds and members are indexed from the chain again. Audit rows cannot be recovered that way: the log
+resumes after the last anchored row, with an entry that records the gap.
 """
 
 from contextlib import closing
@@ -51,10 +51,20 @@ from orchestrator.worker.indexer import Indexer
 
 
 def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Progress:
-    """Make the hub of a backup. Killed on the way, it leaves one that does not start, and can be run again.
+    """Restore a hub. If this is interrupted, the hub refuses to start until it is run again.
+
+    Args:
+        config: The path of hub.toml; it is taken from ``keys`` if missing.
+        folder: The data backup.
+        keys: The key backup, needed on a new machine.
+        may_replace: Allow overwriting a database that is not empty.
+
+    Yields:
+        A description of each completed step.
 
     Raises:
-        CommandError: the backup does not fit, the hub runs, or it has data and ``may_replace`` is not set.
+        CommandError: The backup is incompatible, the hub is running, or it has data and ``may_replace`` is
+            false.
     """
     backup = BackupManifest.read(folder)
     if keys is None and not config.exists():
@@ -102,13 +112,13 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
 
 
 def require_stopped(settings: Settings) -> None:
-    """Raises CommandError while the API listens here, or a worker anywhere holds the lease."""
+    """Raise ``CommandError`` if the API listens on this machine, or a worker anywhere holds the lease."""
     try:
-        # After half a restore the lease is the one that was saved.
+        # After an interrupted restore, the lease is the stale one from the backup.
         has_lease = not (restore_marker(settings).exists() or _is_empty(settings))
         runs = is_port_in_use((settings.host, settings.port)) or (has_lease and is_worker_running(settings))
     except RecordsUnavailable:
-        runs = False  # a database that nobody can use; what is wrong with it shows in the next step
+        runs = False  # the database is unusable; the next step reports why
     if runs:
         message = f"the hub runs: stop it first (a worker that was killed counts for {settings.lease_s} s)"
         raise CommandError(message, code="hub_runs", exit_code=ExitCode.REFUSED)
@@ -129,14 +139,14 @@ def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
 
 
 def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) -> steps.Progress:
-    """Add those of the backup; newer ones that are there stay."""
+    """Copy the backup's artifacts into the store, keeping any that are already there."""
     copies, user = open_backup_artifacts(folder), find_service_user(settings)
     with acting_as(user):
         store = open_artifacts(settings)
     for digest in backup.artifacts:
         try:
             chunks = copies.chunks(digest)
-            # The backup is root's: its file is open before this process is the hub's user.
+            # Only root can read the backup, so open the file before switching to the hub's user.
             first = next(chunks, b"")
             with acting_as(user):
                 store.put(digest, joined([first], chunks))
@@ -179,7 +189,7 @@ def _catch_up(settings: Settings, backup: BackupManifest) -> None:
 
 
 def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) -> Gap | None:
-    """Join the audit log to its anchors, and return the gap if rows were lost."""
+    """Continue the audit log after its last on-chain anchor, and return the gap if rows were lost."""
     now_unix_s = SystemClock().now_unix_s()
     with closing(open_database(settings)) as database:
         with database.read() as unit:
@@ -191,7 +201,7 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
             unit.execute(delete(Lease))
             last, closed, gap = unit[AuditRepository].last(), unit[AuditRepository].last_epoch(), None
             if epoch is not None and (closed is None or closed.first <= epoch.last):
-                # The chain has all that this database still wants to anchor.
+                # Everything that this database still wants to anchor is already on chain.
                 unit.execute(delete(AuditEpoch).where(AuditEpoch.first > epoch.first))
                 unit.merge(AuditEpoch(epoch.first, epoch.last, epoch.root, now_unix_s))
                 is_open = IntentRow.block_number.is_(None)

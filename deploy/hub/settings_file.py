@@ -1,4 +1,4 @@
-"""What a new hub.toml says, and ``docs/settings.md``: both from ``Settings`` itself."""
+"""Generation of a new hub.toml and of ``docs/settings.md``, both from the ``Settings`` model."""
 
 import os
 import sys
@@ -9,7 +9,7 @@ from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 
 CA_FILE, CERTIFICATE_FILE = "tls/ca.pem", "tls/hub.pem"
-"""Where the hub's own are, beside hub.toml. ``init`` makes them if the settings name these."""
+"""Relative to hub.toml. If the settings name these paths, ``init`` creates a CA and the certificate."""
 _HEAD = """\
 # The settings of a Collegium hub. Paths start at this file's folder.
 # A setting behind # shows what holds without it; "" is nothing.
@@ -34,7 +34,10 @@ one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.tom
 
 
 def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, object]:
-    """What was chosen, and a place for all else: the system's for the usual file, else beside it."""
+    """Return the settings of a new hub: default paths, updated with ``overrides``.
+
+    State goes to /var/lib/collegium if ``config`` is the default file, and otherwise next to ``config``.
+    """
     state = Path(str(overrides.get("state_folder", "/var/lib/collegium" if config == DEFAULT_FILE else ".")))
     values: dict[str, object] = {
         "state_folder": state,
@@ -61,12 +64,12 @@ def initial_settings(config: Path, overrides: dict[str, object]) -> dict[str, ob
 
 
 def render_settings_file(values: dict[str, object]) -> str:
-    """Every setting under its explanation."""
+    """Render hub.toml, with every setting below its description."""
     return _HEAD + render_toml(Settings, values)
 
 
 def render_settings_page() -> str:
-    """Every setting, in Markdown."""
+    """Render the settings reference in Markdown."""
     return _PAGE + render_reference(Settings)
 
 

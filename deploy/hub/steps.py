@@ -1,4 +1,4 @@
-"""Makes what a hub needs and lacks. Each step leaves alone what is there, and writes in one step."""
+"""Idempotent setup steps of ``init``, ``restore`` and ``upgrade``. Each writes its files atomically."""
 
 import grp
 import secrets
@@ -35,11 +35,19 @@ from orchestrator.settings import Settings
 from orchestrator.web.access.audit_context import attempt_here, attempting
 
 Progress = Iterator[str]
-"""A line for each thing that was made, as soon as it is there."""
+"""Yields a description of each thing that a step creates, as soon as it exists."""
 
 
 def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
-    """The users, and hub.toml. It may hold passwords: root writes it, and the hub's own user reads it."""
+    """Create the system users and, unless it exists, hub.toml.
+
+    The file may contain passwords, so only root can write it and only the hub's user can read it.
+
+    Args:
+        config: The path of hub.toml.
+        text: Its content.
+        settings: The same settings, parsed.
+    """
     for name in _ensure_users(settings):
         yield f"the user {name}"
     if not config.exists():
@@ -51,7 +59,7 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
 
 
 def ensure_keys(settings: Settings) -> Progress:
-    """The folders, the relayer's key and that of webhooks."""
+    """Create the folders, the relayer's key and the webhook key, if they are missing."""
     make_folders(settings)
     with acting_as(find_service_user(settings)):
         if not settings.relayer_key().exists():
@@ -63,7 +71,7 @@ def ensure_keys(settings: Settings) -> Progress:
 
 
 def has_own_ca(settings: Settings, config: Path) -> bool:
-    """Whether the hub signs its certificate itself."""
+    """Return whether the hub's certificate is issued by a CA that ``init`` creates."""
     return (settings.ca_file, settings.certificate_file) == (
         config.parent / CA_FILE,
         config.parent / CERTIFICATE_FILE,
@@ -71,9 +79,9 @@ def has_own_ca(settings: Settings, config: Path) -> bool:
 
 
 def ensure_certificates(settings: Settings, config: Path) -> Progress:
-    """The SuperLink's, and the hub's unless it was given one; these are also renewed when they end soon."""
+    """Create or renew the SuperLink's certificate, and the hub's unless the operator supplies it."""
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
-    # The proxy asks for the name: nginx compares no address.
+    # The DNS name is needed because nginx cannot verify an upstream by IP address.
     if certificates.ensure_certificate(
         superlink_certificate, ("localhost", "127.0.0.1"), None, find_service_user(settings, SUPERLINK)
     ):
@@ -87,7 +95,7 @@ def ensure_certificates(settings: Settings, config: Path) -> Progress:
 
 
 def public_host(settings: Settings) -> str:
-    """The name that the hub's certificate must have. Raises CommandError."""
+    """Return the host of ``public_url``, or raise ``CommandError`` if that URL is missing or malformed."""
     url = urlsplit(require_setting(settings.public_url, "public_url"))
     if not url.hostname or url.path.strip("/") or url.username or url.port == 0:
         raise bad_input("public_url must be like https://hub.example.org, without a path", "bad_settings")
@@ -95,7 +103,13 @@ def public_host(settings: Settings) -> str:
 
 
 def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = False) -> Progress:
-    """The files of nginx, Flower and systemd; ``overwrite`` also those that are there."""
+    """Write the missing configuration files of nginx, Flower and systemd.
+
+    Args:
+        settings: The hub's settings.
+        config: The path of hub.toml.
+        overwrite: Regenerate existing files too.
+    """
     proxy = ProxySettings.from_settings(settings)
     if overwrite or not proxy.file.exists():
         proxy.write()
@@ -111,7 +125,7 @@ def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = 
 
 
 def read_schema_revision(settings: Settings) -> str | None:
-    """The schema that the database has; None in an empty one. Raises UnknownSchema."""
+    """Return the database's schema revision, or None if it is empty. Raises if the schema is unknown."""
     with acting_as(find_service_user(settings)):
         engine = open_engine(settings.database_url)
         try:
@@ -122,14 +136,14 @@ def read_schema_revision(settings: Settings) -> str | None:
 
 
 def migrate_database(settings: Settings) -> str:
-    """Bring the database to this version's schema, with a row in the audit log; the revision."""
+    """Migrate the database to this version's schema, record that in the audit log, and return the revision."""
     entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
     with acting_as(find_service_user(settings)):
         return migrate(settings.database_url, entry)
 
 
 def ensure_schema(settings: Settings) -> Progress:
-    """The tables of an empty database. An older one is left to ``upgrade``, which saves it first."""
+    """Create the tables of an empty database. An outdated one is rejected: ``upgrade`` backs it up first."""
     if read_schema_revision(settings) is None:
         yield f"the database's tables, revision {migrate_database(settings)}"
     with acting_as(find_service_user(settings)):
@@ -137,7 +151,7 @@ def ensure_schema(settings: Settings) -> Progress:
 
 
 def ensure_tokens(settings: Settings) -> Progress:
-    """The first tokens whose files are missing; the one that was in such a file is worthless then."""
+    """Issue the admin, auditor and coordinator tokens whose files are missing, revoking the lost ones."""
     coordinator, clock = (
         require_setting(settings.coordinator_token_file, "coordinator_token_file"),
         SystemClock(),
@@ -163,12 +177,18 @@ def ensure_tokens(settings: Settings) -> Progress:
 
 
 def deployment_plan_file(config: Path) -> Path:
-    """Keeps what the contracts are to be made with until the relayer can pay for them."""
+    """Return the file that stores the deployment plan until the relayer can pay for the contracts."""
     return config.with_name("deployment-plan.json")
 
 
 def ensure_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Progress:
-    """The deployment file: of ``existing`` contracts, or of new ones as the founding file says."""
+    """Write the deployment file unless it exists, deploying the contracts if necessary.
+
+    Args:
+        settings: The hub's settings.
+        config: The path of hub.toml.
+        existing: Already deployed contracts; None deploys new ones from the stored plan.
+    """
     file, plan_file = settings.deployment_file, deployment_plan_file(config)
     if not file.exists():
         if existing is not None:
@@ -176,7 +196,7 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
             install_file(file, existing.to_json(), PUBLIC_MODE)
         else:
             plan = DeploymentPlan.model_validate_json(plan_file.read_bytes())
-            # First, so that no deployment is lost because it cannot be written down.
+            # Test that the file can be written first, so that the new addresses cannot get lost.
             install_file(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC_MODE)
             trial.unlink()
             with acting_as(find_service_user(settings)):
@@ -189,6 +209,6 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
 
 
 def _ensure_users(settings: Settings) -> list[str]:
-    """Make those that are missing; their names. Raises SystemSetupError."""
+    """Create the missing system users and return their names."""
     names = [] if settings.user is None else [settings.user + suffix for suffix in (HUB, SUPERLINK, PROXY)]
     return [name for name in names if ensure_system_user(name)]

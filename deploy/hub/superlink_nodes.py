@@ -1,4 +1,4 @@
-"""Whom the SuperLink knows, by a request of our own (``tier_global.flower_patches.middleware.NodeListEndpoint``)."""
+"""Client for the node list endpoint that Collegium adds to the SuperLink (``/collegium/nodes``)."""
 
 import ssl
 import tomllib
@@ -11,25 +11,25 @@ from orchestrator.rounds.flower.command import CONNECTION
 
 
 class Registration(BaseModel):
-    """Flower's number for a key, and the address that it is registered for."""
+    """A registered key: Flower's node ID, and the chain address that it belongs to."""
 
     id: int
     node: str
 
 
 class SuperLinkNodes(BaseModel):
-    """Registered keys, and addresses of nodes that are online: None without authentication."""
+    """Registrations by public key, and the addresses of online nodes (None if node authentication is off)."""
 
     keys: dict[str, Registration]
     online: frozenset[str] | None
 
     def is_online(self, node: str) -> bool:
-        """Whether the node was heard from within a minute, as far as anybody knows."""
+        """Return whether the node was seen within the last minute; always True without node authentication."""
         return self.online is None or node in self.online
 
 
 def fetch_superlink_nodes(home: Path) -> SuperLinkNodes | None:
-    """Of the SuperLink that a folder of Flower's names; None where it gives no such answer."""
+    """Fetch the node list from the SuperLink configured in the Flower folder ``home``; None on any failure."""
     try:
         link = tomllib.loads((home / "config.toml").read_text())["superlink"][CONNECTION]
         root = link.get("root-certificates")

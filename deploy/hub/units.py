@@ -1,4 +1,4 @@
-"""systemd's units of a hub: one for each part, and a target for all."""
+"""The hub's systemd units: one service per component, and a target for all."""
 
 import getpass
 from pathlib import Path
@@ -12,18 +12,18 @@ from orchestrator.settings import Settings
 TARGET = "collegium-hub.target"
 _CAPABILITIES = {
     Component.SUPERLINK: "CAP_SETUID CAP_SETGID",
-    # nginx's first process stays root: it makes its workers' folders, and stops them.
+    # nginx's master process stays root: it creates its workers' folders and signals them.
     Component.PROXY: "CAP_SETUID CAP_SETGID CAP_CHOWN CAP_KILL CAP_DAC_READ_SEARCH CAP_NET_BIND_SERVICE",
 }
 
 
 def unit_folder(config: Path) -> Path:
-    """systemd's own for a hub at the usual place, else one beside the settings."""
+    """Return systemd's unit folder if ``config`` is the default file, otherwise a folder next to ``config``."""
     return SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
 
 
 def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
-    """The files, and what is in them."""
+    """Return the content of each unit file by its path."""
     texts = {
         f"collegium-{component}.service": _service(component, settings, config) for component in Component
     }
@@ -41,7 +41,8 @@ def _service(component: Component, settings: Settings, config: Path) -> str:
     }
     writable = service_directives.get(component, writable_folders(settings))
     begins_as_root = settings.user is not None and component in _CAPABILITIES
-    # With "!" it begins as root, to read hub.toml, which its own user must not; then it becomes that user.
+    # With "!" the service starts as root to read hub.toml, which its own user must not; then it drops to that
+    # user.
     program = f"{'!' * begins_as_root}{COLLEGIUM_EXECUTABLE}"
     return render_service_unit(
         f"Collegium hub: {component}",

@@ -1,4 +1,4 @@
-"""``collegium hub upgrade``: after another version was installed."""
+"""``collegium hub upgrade``: adapt a hub to a newly installed version."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -15,12 +15,24 @@ from orchestrator.settings import Settings
 
 
 def upgrade(settings: Settings, config: Path, out: Path | None) -> steps.Progress:
-    """Save the database, migrate it, and make the files anew. Raises CommandError."""
+    """Back up and migrate the database, renew certificates, and regenerate the service files.
+
+    Args:
+        settings: The hub's settings.
+        config: The path of hub.toml.
+        out: A new folder for the backup; None creates one in the state folder.
+
+    Yields:
+        A description of each completed step.
+
+    Raises:
+        CommandError: The contracts are of another version, or a migration is due while the hub runs.
+    """
     with lock_hub(config):
         require_no_restore(settings)
         if (revision := steps.read_schema_revision(settings)) is None:
             raise bad_input("the database is empty: run `collegium hub init`", "no_hub")
-        # Contracts never change: a version for other ones must not touch this hub.
+        # Contracts are immutable, so a version built for different ones must not touch this hub.
         chain.require_contracts(settings.chain_rpc_url(), settings.deployment())
         is_old = revision != revisions()[-1]
         if is_old:

@@ -1,4 +1,4 @@
-"""``collegium worker``: the orchestrator's worker, with the upkeep of the hub's machine."""
+"""``collegium worker``: the orchestrator's worker, plus the hub's periodic maintenance."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ app = typer.Typer(add_completion=False)
 @exit_on_error
 @translate_errors()
 def worker(_config: ConfigOption = None) -> None:
-    """Follow the chain, relay what nodes signed, keep rounds moving, and renew or announce what ends."""
+    """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise alerts."""
     settings = become_hub_user()
     require_hardened_settings(settings)
     require_schema(settings)
@@ -29,7 +29,7 @@ def worker(_config: ConfigOption = None) -> None:
 
 def _build_worker_with_maintenance(settings: Settings) -> Worker:
     built = build_worker(settings)
-    # A developer's hub without Flower has its rounds coordinated by somebody else.
+    # In development without Flower, rounds are coordinated externally and need no maintenance.
     if settings.flower_home is not None or not settings.development:
         outbox, chain = (
             built.outbox,

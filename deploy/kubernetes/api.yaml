@@ -1,5 +1,5 @@
-# REST API and dashboard: any number of pods, which share nothing but PostgreSQL and the bucket.
-# docs/containers.md makes the secrets.
+# REST API and dashboard. Any number of pods may run; they share only PostgreSQL and the bucket.
+# docs/containers.md shows how to create the secrets.
 
 apiVersion: apps/v1
 kind: Deployment
@@ -16,7 +16,7 @@ spec:
       labels: *labels
     spec:
       automountServiceAccountToken: false
-      # Else each service makes variables COLLEGIUM_…, which could be taken for settings.
+      # Service links would add COLLEGIUM_* variables, which could be mistaken for settings.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -29,7 +29,8 @@ spec:
       containers:
         - name: api
           image: localhost/collegium-hub:0.1.0
-          # The hub takes only keys that no other user can read, and the files of a secret are root's.
+          # Copy the secrets: they are mounted as root's, and the hub accepts only keys private to its own
+          # user.
           command:
             - tini
             - --
@@ -42,9 +43,9 @@ spec:
               exec collegium hub start --only api
           env:
             - {name: COLLEGIUM_HOST, value: 0.0.0.0}
-            # As many as replicas: each allows its share of the limits.
+            # Keep equal to replicas: each process enforces its share of the rate limits.
             - {name: COLLEGIUM_API_PROCESSES, value: "2"}
-            # The proxy's address changes. network-policy.yaml lets only its pod in.
+            # The proxy's address is not fixed; network-policy.yaml admits only its pod.
             - {name: COLLEGIUM_TRUSTED_PROXIES, value: "*"}
           startupProbe:
             httpGet: {path: /healthz, port: 8080}

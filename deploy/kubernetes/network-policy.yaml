@@ -1,4 +1,4 @@
-# Who may connect to the hub's pods. It holds only where the cluster's network enforces such policies.
+# Ingress rules for the hub's pods. They apply only if the cluster's network plugin enforces NetworkPolicy.
 # For Prometheus, add a rule for the API's port 8080 and the workers' 9101 and 9102.
 
 apiVersion: networking.k8s.io/v1

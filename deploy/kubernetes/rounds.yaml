@@ -1,12 +1,12 @@
-# Proxy, SuperLink and two workers. They are one pod, because the SuperLink listens on the loopback interface
-# only: whoever reaches it starts runs. The pod keeps nothing that a new one does not get back by itself.
+# Proxy, SuperLink and two workers. They share a pod because the SuperLink listens only on loopback: anyone
+# who reaches it can start runs. The pod holds no state that a new one cannot rebuild.
 
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: collegium-rounds
 spec:
-  # Never two: nodes and coordinators must meet at the same SuperLink.
+  # Exactly one: nodes and coordinators must use the same SuperLink.
   replicas: 1
   strategy: {type: Recreate}
   selector:
@@ -18,21 +18,22 @@ spec:
       labels: *labels
     spec:
       automountServiceAccountToken: false
-      # Else each service makes variables COLLEGIUM_…, which could be taken for settings.
+      # Service links would add COLLEGIUM_* variables, which could be mistaken for settings.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
         seccompProfile: {type: RuntimeDefault}
-      # When its machine is lost, a new pod comes after half a minute, and not after five.
+      # Reschedule 30 seconds after a machine fails, instead of the default five minutes.
       tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
       containers:
-        # One holds the lease and acts. The other takes it when the first is silent.
+        # One worker holds the lease; the other takes over when it expires.
         - name: worker-1
           image: &image localhost/collegium-hub:0.1.0
-          # The hub takes only keys that no other user can read, and the files of a secret are root's.
-          command: &start-of-a-worker
+          # Copy the secrets: they are mounted as root's, and the hub accepts only keys private to its own
+          # user.
+          command: &worker-command
             - tini
             - --
             - sh
@@ -50,13 +51,13 @@ spec:
             tcpSocket: {port: 9101}
             initialDelaySeconds: 60
             periodSeconds: 20
-          securityContext: &confined
+          securityContext: &hardened
             runAsUser: 10001
             runAsGroup: 10001
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
-          resources: &of-a-worker
+          resources: &worker-resources
             requests: {cpu: 100m, memory: 256Mi}
             limits: {memory: 1Gi}
           volumeMounts:
@@ -69,7 +70,7 @@ spec:
             - {name: worker-tmp, mountPath: /tmp}
         - name: worker-2
           image: *image
-          command: *start-of-a-worker
+          command: *worker-command
           env:
             - {name: COLLEGIUM_WORKER_NAME, value: worker-2}
             - {name: COLLEGIUM_WORKER_METRICS_HOST, value: 0.0.0.0}
@@ -78,8 +79,8 @@ spec:
             tcpSocket: {port: 9102}
             initialDelaySeconds: 60
             periodSeconds: 20
-          securityContext: *confined
-          resources: *of-a-worker
+          securityContext: *hardened
+          resources: *worker-resources
           volumeMounts:
             - {name: settings, mountPath: /secrets/settings, readOnly: true}
             - {name: keys, mountPath: /secrets/keys, readOnly: true}
@@ -89,7 +90,7 @@ spec:
             - {name: worker-artifacts, mountPath: /hub/artifacts}
             - {name: worker-tmp, mountPath: /tmp}
 
-        # These two talk to strangers. They get no key of the relayer, and not hub.toml with its passwords.
+        # These two face unauthenticated clients, so they get neither the relayer's key nor hub.toml.
         - name: superlink
           image: *image
           args: [hub, start, --only, superlink]
@@ -98,14 +99,14 @@ spec:
             - {name: COLLEGIUM_HOST, value: collegium-api}
             - {name: COLLEGIUM_DEPLOYMENT_FILE, value: /hub/tls/deployment.json}
           livenessProbe:
-            # From within: Kubernetes does not reach the loopback interface.
+            # An exec probe, because the kubelet cannot reach the pod's loopback interface.
             exec: {command: [bash, -c, "exec 3<>/dev/tcp/127.0.0.1/8000"]}
             initialDelaySeconds: 60
             periodSeconds: 20
             timeoutSeconds: 10
           securityContext:
             runAsUser: 10002
-            # By this group it reads the coordinators' token.
+            # This group can read the coordinator's token.
             runAsGroup: 10001
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false
@@ -145,7 +146,7 @@ spec:
             limits: {memory: 2Gi}
           volumeMounts:
             - {name: proxy-tls, mountPath: /hub/tls, readOnly: true}
-            # It looks there who is a registered node.
+            # The proxy looks up registered nodes here.
             - {name: superlink, mountPath: /hub/superlink, readOnly: true}
             - {name: proxy, mountPath: /hub/proxy}
       volumes:
@@ -163,14 +164,14 @@ spec:
         - {name: superlink-tmp, emptyDir: {sizeLimit: 1Gi}}
         - {name: proxy, emptyDir: {sizeLimit: 1Gi}}
 ---
-# The one way in. TLS ends at the hub's own proxy, so put no Ingress before it.
+# The only entry point. The hub's own proxy terminates TLS, so do not put an Ingress in front of it.
 apiVersion: v1
 kind: Service
 metadata:
   name: collegium-hub
 spec:
   type: LoadBalancer
-  # The proxy and the API tell callers apart by their addresses.
+  # Preserves client addresses, by which the proxy and the API apply rate limits.
   externalTrafficPolicy: Local
   selector:
     app.kubernetes.io/name: collegium

@@ -1,5 +1,5 @@
-# An example for a Prometheus on the hub's own machine. Put a token that may do nothing else where Prometheus,
-# and nobody else, can read it: `collegium tokens create` with the role auditor and the operation get_metrics.
+# Example for a Prometheus on the hub's machine. Create its token with `collegium tokens create` (role
+# auditor, restricted to the operation get_metrics), and store it where only Prometheus can read it.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -1,1 +1,1 @@
-"""The machines of a hospital network: a node's and its hospitals', from nothing to their units."""
+"""``collegium node`` and ``collegium hospital``: set up and run the machines of a hospital network."""

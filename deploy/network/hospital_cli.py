@@ -1,4 +1,4 @@
-"""``collegium hospital …``: a hospital makes its site, tries it, and runs it."""
+"""``collegium hospital``: set up, check and run a hospital's site, and approve tasks."""
 
 import os
 import shlex
@@ -61,7 +61,7 @@ def init(
     user: Annotated[str | None, typer.Option(help="For root, with --folder: the site's user.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make hospital.toml, a first policy, a key and its request; what is there stays."""
+    """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
     from collegium.system.privileges import find_owner, resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from deploy.network import units
@@ -83,7 +83,7 @@ def init(
     with telling(as_json):
         home = resolve_folder(folder or default_folder("hospital"))
         file = home / hospitals.SETTINGS_FILE
-        # As it was typed: whoever controls a link in it must not choose what root opens to the site.
+        # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
         text, records = None, data_folder and data_folder.absolute()
         if not file.exists():
             records = Path(
@@ -97,7 +97,7 @@ def init(
                     "authority": option_or_prompt(
                         authority, "--ca-fingerprint", "the fingerprint of the network's authority"
                     ),
-                    # What lies within the folder is carried with it.
+                    # Store paths inside the site's folder as relative, so that the folder can be moved.
                     "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
                     "model_cache": model_cache and model_cache.resolve(),
                     "threads": threads or min(256, len(os.sched_getaffinity(0))),
@@ -111,7 +111,7 @@ def init(
         else:
             run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
         key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
-        # Only the folder that root itself names: hospital.toml is the site's user's to change.
+        # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
         is_access_granted = (
             records is not None
             and records.is_dir()
@@ -147,7 +147,7 @@ def init(
 
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Try what a round will need: policy, records, certificates, server, disk; of a task, one step."""
+    """Check policy, records, certificates, server and disk, and try one training step of a task."""
     from deploy.network.machine import telling
     from tier_local.runners.hospital_checks import hospital_checks
 
@@ -158,7 +158,7 @@ def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOp
 
 @app.command()
 def start(config: ConfigOption = None) -> None:
-    """Take the network's answer if one has come, and run the site until it is stopped."""
+    """Install the signed certificate if one has arrived, and run the site until it is stopped."""
     from deploy.network.machine import telling
     from tier_local.provisioning.hospital import prepare_kit
     from tier_local.runners.participant import LOG_FILE, serve
@@ -192,7 +192,7 @@ def approve(
         digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and task is None:
             raise Failure("--yes needs DIGEST or --task: otherwise the server would choose what you approve")
-        # First: it is the caller's file, and root becomes the site's user.
+        # Read the caller's file before root switches to the site's user.
         spec = None if task is None else read_spec(task)
         hospital, _ = _load_hospital(config)
         policy = _read_policy(hospital)
@@ -224,9 +224,9 @@ def revoke(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take back the approval of a task. Work on it stops, also in the middle of a round.
+    """Revoke the approval of a task. Work on it stops, even in the middle of a round.
 
-    DIGEST is the SHA-256 of the task's spec, as `collegium hospital tasks` lists it.
+    DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
     from deploy.network.machine import telling
     from tier_local.policy.approval import revoke_task
@@ -280,7 +280,7 @@ def fetch_model(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Get a task's base model from where the task says, and see that it is the very same."""
+    """Download or copy a task's base model, and verify its digest."""
     from deploy.network.machine import Failure, telling
     from tier_local.provisioning.hospital import fetch_base_model
 
@@ -301,7 +301,7 @@ def fetch_model(
 
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Make a new key and its request. The site works with the old one until the answer has come."""
+    """Create a new key and certificate request. The old key stays in use until the request is signed."""
     from deploy.network.machine import telling
     from tier_local.provisioning.hospital import create_signing_request
     from tier_local.provisioning.provision import read_request
@@ -327,7 +327,7 @@ def withdraw(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Never train or vote on some records again, and say which rounds they went into. It cannot be undone."""
+    """Exclude records from all future training and voting, and list the rounds that used them. Irreversible."""
     from deploy.network.machine import Failure, telling
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy import consent
@@ -336,7 +336,7 @@ def withdraw(
     with telling(as_json):
         if not (records or line or heldout_line):
             raise Failure("name the records, with --records, --line or --heldout-line")
-        # First: it is the caller's file, and root becomes the site's user.
+        # Read the caller's file before root switches to the site's user.
         named = [] if records is None else list(messages_by_line(records).values())
         hospital, _ = _load_hospital(config)
         for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
@@ -406,7 +406,7 @@ def _load_hospital_and_task(
     from tier_local.policy.approval import list_offered_tasks
     from tier_local.runners.commands import read_spec
 
-    # First: it is the caller's file, and root becomes the site's user.
+    # Read the caller's file before root switches to the site's user.
     spec = None if task is None else read_spec(task)
     hospital, file = _load_hospital(config)
     return hospital, file, spec or next(iter(list_offered_tasks(hospital.state_folder)), None)

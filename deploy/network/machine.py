@@ -1,4 +1,4 @@
-"""What ``init`` does on any machine: asks for what is not said, makes the users, and works as them."""
+"""Helpers of the ``node`` and ``hospital`` commands: errors, prompts, and acting as a service user."""
 
 import multiprocessing
 import os
@@ -30,7 +30,7 @@ _FAILED, _FAILURE = b"failed ", TypeAdapter(tuple[str, ExitCode])
 
 
 class Failure(Exception):
-    """A sentence for a person, and the command's exit code."""
+    """An expected failure of a ``node`` or ``hospital`` command, with its message and exit code."""
 
     def __init__(self, words: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
         super().__init__(words)
@@ -39,7 +39,7 @@ class Failure(Exception):
 
 @contextmanager
 def as_failures() -> Iterator[None]:
-    """What goes wrong in the block, and is no fault of the program, becomes a ``Failure``."""
+    """Re-raise expected errors in the block as ``Failure``."""
     try:
         yield
     except InnerRoundError as error:
@@ -56,7 +56,7 @@ def as_failures() -> Iterator[None]:
 
 @contextmanager
 def telling(as_json: bool) -> Iterator[None]:
-    """End the command with the sentence of what goes wrong in the block."""
+    """Print an expected error in the block, as text or JSON, and exit with its exit code."""
     try:
         with as_failures():
             yield
@@ -65,7 +65,17 @@ def telling(as_json: bool) -> Iterator[None]:
 
 
 def option_or_prompt(given: str | Path | None, option: str, prompt: str, default: str | None = None) -> str:
-    """What an option gave; else what a person at the terminal answers. Raises Failure where there is none."""
+    """Return an option's value, or prompt for it if it was not given.
+
+    Args:
+        given: The value from the command line, if any.
+        option: The option's name, for the error message.
+        prompt: What to ask for.
+        default: The prompt's default.
+
+    Raises:
+        Failure: The value is missing and stdin is not a terminal.
+    """
     if given is not None:
         return str(given)
     if not sys.stdin.isatty():
@@ -74,31 +84,31 @@ def option_or_prompt(given: str | Path | None, option: str, prompt: str, default
 
 
 def make_folder(folder: Path, user: str | None) -> None:
-    """Make a machine's folder, for ``user`` if one is named; one with something in it keeps its owner."""
+    """Create a machine's folder, owned by ``user`` if given. A folder with contents keeps its owner."""
     create_folders(folder.parent)
     folder.mkdir(mode=0o700, exist_ok=True)
     with open_folder(folder) as descriptor:
         if not os.listdir(descriptor):
-            # The network's server is another user, and has a folder in it.
+            # The network's server runs as another user, and must reach its subfolder.
             os.fchmod(descriptor, _TRAVERSABLE_MODE)
             if user is not None:
                 os.fchown(descriptor, *_ensure_user_ids(folder, user))
 
 
 def chown_subfolder(home: Path, inner: Path, user: str) -> None:
-    """Give a folder within a machine's folder to another user, who is created if need be.
+    """Recursively give a subfolder of a machine's folder to another user, who is created if necessary.
 
-    The machine's user can swap any path meanwhile. So this follows no link, and changes only what it has
-    opened and found to be that user's. A folder that is not theirs (any more) is left alone.
+    The machine's user can swap any path meanwhile. So this follows no symlink, and changes only what it has
+    opened and found to be that user's. A folder that is no longer theirs is left alone.
 
     Args:
         home: The machine's folder.
-        inner: The folder to give, relative to ``home``.
+        inner: The subfolder, relative to ``home``.
         user: The new owner's name.
 
     Raises:
         Failure: This process is not root.
-        OSError: A component of ``inner`` is missing or a link.
+        OSError: A component of ``inner`` is missing or a symlink.
     """
     with ExitStack() as stack:
         folder = stack.enter_context(open_folder(home))
@@ -114,7 +124,7 @@ def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> Non
     status = os.fstat(descriptor)
     if status.st_uid != previous_uid:
         return
-    # Names the very file that was opened, even if that is a link.
+    # This path refers to exactly the opened file, even if that is a symlink.
     opened = f"/proc/self/fd/{descriptor}"
     for name in os.listdir(opened) if stat.S_ISDIR(status.st_mode) else ():
         entry = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
@@ -122,7 +132,7 @@ def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> Non
             _chown_tree(entry, previous_uid, ids)
         finally:
             os.close(entry)
-    # A folder comes last, so a run that was killed is seen to be unfinished.
+    # Change a folder after its contents, so that an interrupted run is recognized as unfinished.
     os.chown(opened, *ids)
 
 
@@ -135,10 +145,18 @@ def _ensure_user_ids(folder: Path, user: str) -> tuple[int, int]:
 
 
 def grant_read_access(user: str, folder: Path, names: Iterable[str]) -> bool:
-    """Let a user read these files of a folder, by an ACL (acl(5)); whether that was needed.
+    """Grant a user read access to files in a folder through a POSIX ACL (acl(5)).
 
-    Their owner stays, and is the one who sets the ACL: so it opens nothing that they could not open.
-    Files that are links are skipped.
+    Ownership does not change, and the ACL is set as the files' owner, so it exposes nothing that the owner
+    could not. Symlinks are skipped.
+
+    Args:
+        user: The user who needs access.
+        folder: The folder, which is made readable too.
+        names: The files' names.
+
+    Returns:
+        Whether any ACL had to be changed.
 
     Raises:
         SystemSetupError: The ACL cannot be set.
@@ -165,9 +183,9 @@ def _has_rights(user: str, path: Path, rights: str) -> bool:
 
 
 def owner_name(path: Path) -> str:
-    """The name of its owner; the number, where there is no such user."""
+    """Return the user name of a path's owner, or the uid if it has no name."""
     if os.geteuid() == 0:
-        # Not by stat: it follows links, and a link to a folder of root's would make the owner root.
+        # Not stat: it follows symlinks, and a link to one of root's folders would make the owner root.
         user = find_owner(path)
         return "root" if user is None else user.name
     uid = path.stat().st_uid
@@ -178,19 +196,25 @@ def owner_name(path: Path) -> str:
 
 
 def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) -> _T:
-    """Have the folder's owner do the work, alone; root does not write where another user lays links.
+    """Run a function as the folder's owner, with the folder locked, and return its result.
 
-    Its result comes back as JSON of that ``result_type``: what root unpickled, that user could make it run.
+    Root must not write where another user can plant symlinks, so it forks a child that drops privileges. The
+    result comes back as JSON, because unpickling it would let that user run code as root.
+
+    Args:
+        folder: The folder whose owner runs the function.
+        result_type: The type against which the result is validated.
+        work: The function.
 
     Raises:
-        Failure: as ``as_failures``, or another command is at work there.
+        Failure: The function raised an expected error, the child died, or the folder is locked.
     """
     with as_failures():
         if find_owner(folder) is None:
             with lock_setup_folder(folder):
                 return work()
     reader, writer = multiprocessing.Pipe(duplex=False)
-    # In a tuple, because a model or a dataclass by itself takes no settings from outside.
+    # Wrapped in a tuple, because TypeAdapter accepts no config for a bare model or dataclass.
     wrapped: Any = GenericAlias(tuple, (result_type,))
     adapter: TypeAdapter[tuple[_T]] = TypeAdapter(wrapped, config=_BYTES_AS_TEXT)
 

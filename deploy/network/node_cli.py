@@ -1,4 +1,4 @@
-"""``collegium node …``: the commands of the outer tier, and those that need the inner one too."""
+"""``collegium node``: the commands that need both tiers, added to those of ``tier_global``."""
 
 import os
 import shlex
@@ -36,7 +36,7 @@ def init(
     owner_key_file: OwnerKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make keys, federation, node.toml and units, and enrol. It asks what is missing; what is there stays."""
+    """Set up a node and enrol it: keys, federation, node.toml and units. Existing files are kept."""
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.system.privileges import resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
@@ -92,7 +92,7 @@ def init(
         summary = run_as_owner(
             home, node_setup.NodeSummary, lambda: node_setup.set_up_node(home, parsed_invite, options, owner)
         )
-        # Not where node.toml says: the node's user may have written that.
+        # Only the default location: the node's user can edit node.toml.
         if server_user is not None and summary.server_kit == home / node_setup.SERVER_KIT:
             chown_subfolder(home, node_setup.SERVER_KIT, server_user)
         texts = units.render_node_units(settings_file, summary.server_kit, summary.ca_folder)
@@ -132,7 +132,7 @@ def init(
 
 
 def _read_checked(file: str | Path) -> str:
-    """Read a file that a prompt or the environment named, which the command line's check has not seen."""
+    """Read a file named by a prompt or the environment, with the path check that options already get."""
     from collegium.system.privileges import require_root_only
     from collegium.system.text_file import read_text
 
@@ -148,7 +148,7 @@ def certify(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Vouch for a hospital's key. The answer is written beside the request; neither holds a secret."""
+    """Sign a hospital's certificate request. The result is written next to it; neither file is secret."""
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
@@ -171,7 +171,7 @@ def certify(
 
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Give the network's server and the node new keys and certificates, for 360 days."""
+    """Issue new keys and certificates, valid for 360 days, to the network's server and the node."""
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
     from deploy.network.machine import telling

@@ -1,4 +1,4 @@
-"""A node's folder, made step by step: each step is whole or not done, and none is done twice."""
+"""Setup of a node's folder in atomic, idempotent steps, and signing and renewal of certificates."""
 
 import json
 import os
@@ -50,22 +50,22 @@ _HEAD = """\
 
 @dataclass(frozen=True)
 class NodeOptions:
-    """What ``node.toml`` is made of, beside the invite."""
+    """The operator's choices for a new ``node.toml``; the invite supplies the rest."""
 
     rpc_url: str
     network: Mapping[str, Any]
-    """The table ``network``, but for name and kit."""
+    """The ``[network]`` table, without name and admin kit."""
     server: tuple[str, int] | None
-    """Host and port of the network's server; None where inner rounds run on this machine."""
+    """Host and port of the network's NVFlare server; None if inner rounds run on this machine."""
     own_ca: str | None = None
-    """The certificates of a private authority that the network trusts."""
+    """PEM certificates of a private CA that the network trusts."""
     extra_settings: Mapping[str, Any] = field(default_factory=dict)
-    """Other settings."""
+    """Further settings for ``node.toml``."""
 
 
 @dataclass(frozen=True)
 class NodeSummary:
-    """What people compare by telephone, and the folders that units and users are about."""
+    """The result of a node's setup: values to verify out of band, and folders that the systemd units need."""
 
     network: str
     enrolment: int
@@ -75,7 +75,7 @@ class NodeSummary:
     council: str
     deployment_sha256: str
     authority: str | None
-    """Its fingerprint."""
+    """Fingerprint of the network's CA, if it has one."""
     server_kit: Path | None
     ca_folder: Path | None
 
@@ -83,10 +83,17 @@ class NodeSummary:
 def set_up_node(
     folder: Path, invite: Invite | None, options: NodeOptions | None, owner: SigningKey | None
 ) -> NodeSummary:
-    """Make what is missing in ``folder``; ``options`` is needed without settings, the invite before enrolment.
+    """Create whatever is missing in a node's folder, and enrol the node at the hub.
+
+    Args:
+        folder: The node's folder.
+        invite: The hub admin's invite; required until the node is enrolled.
+        options: Required until ``node.toml`` exists.
+        owner: The key of the network's account, if it differs from the node's signing key.
 
     Raises:
-        Failure, BadInput, HubError, OSError.
+        Failure: The options or the invite do not fit, or the chain cannot be read.
+        HubError: The hub is unreachable or rejects the enrolment.
     """
     with _as_failures():
         if not (folder / SETTINGS_FILE).exists():
@@ -118,7 +125,20 @@ def set_up_node(
 
 
 def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
-    """The answer to a hospital's request, and the authority's fingerprint. Raises Failure, BadInput."""
+    """Sign a hospital's certificate request with the network's CA.
+
+    Args:
+        settings_file: The path of ``node.toml``.
+        hospital: The site's name; it must be listed in the settings and match the request.
+        request: The content of the request file.
+        fingerprint: The fingerprint of the hospital's key, obtained out of band.
+
+    Returns:
+        The content of the signed file, and the CA's fingerprint.
+
+    Raises:
+        Failure: The site is unknown, or the request does not match.
+    """
     network, authority = Network.read(settings_file), _ca_folder(settings_file)
     if hospital not in [site.name for site in network.sites]:
         raise Failure(f"{hospital} is not among the sites in {settings_file}: add it there first")
@@ -126,7 +146,14 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
 
 
 def renew(settings_file: Path) -> datetime:
-    """Give node and server new keys and certificates, each as its own user; when they end. Raises Failure."""
+    """Issue new keys and certificates to the node and the server, each step as its folder's owner.
+
+    Returns:
+        When the server's new certificate expires.
+
+    Raises:
+        Failure: The server's kit or the CA is missing or inaccessible.
+    """
     with _as_failures(), settings_as_owner(settings_file) as (config, user):
         kit, network = config.server_kit, Network.read(settings_file)
     if kit is not None and user is not None:
@@ -181,7 +208,7 @@ def _ca_folder(settings_file: Path) -> Path:
 
 
 def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:
-    """``node.toml`` comes last: while it is missing, all can be said anew."""
+    """Create the node's files. ``node.toml`` comes last, so that a failed run can use other options."""
     settings, network = _build_settings(invite, options)
     atomic_write(folder / "deployment.json", invite.deployment.to_json())
     for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", options.own_ca)):
@@ -190,7 +217,7 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
     if options.own_ca is not None:
         # The node's user may not be able to read the file that it came from.
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
-    # Before the endpoint is written down: whether it is of the consortium's chain.
+    # Verify that the endpoint serves the consortium's chain before saving it.
     describe_council(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
     key_file = folder / "node.key"
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
@@ -200,12 +227,12 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
         _make_federation(folder, invite.network, *options.server)
     text = render_toml(NodeConfig, settings | {"address": (owner or key).address})
     text += "\n[network]\n\n" + render_toml(Network, network)
-    # Private: the address of a chain's endpoint often has a key in it.
+    # Private, because an RPC URL often contains an API key.
     atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
 
 
 def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The settings but for the address, and their table ``network``."""
+    """Return the validated settings without ``address``, and the ``[network]`` table."""
     has_tls = str(options.extra_settings.get("superlink_url", invite.hub_url)).startswith("https://")
     settings: dict[str, Any] = {
         "rpc_url": options.rpc_url,
@@ -252,7 +279,7 @@ def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None
     before = json.loads(file.read_bytes()) if file.exists() else {}
     if before.get("invite") == digest:
         return
-    # As it was at first: later the server's kit may be another user's.
+    # Reuse the stored fingerprint: by now the server's kit may belong to another user.
     certificate = before.get("certificate") or _server_fingerprint(config)
     number, check_number = enrol(config, invite, owner or read_key(config.key_file), certificate)
     state = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}

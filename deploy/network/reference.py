@@ -1,4 +1,4 @@
-"""``python -m deploy.network.reference`` writes ``docs/settings-network.md``."""
+"""Generator of ``docs/settings-network.md``: run ``python -m deploy.network.reference``."""
 
 import sys
 
@@ -9,7 +9,7 @@ from tier_local.provisioning.hospital import HospitalSettings
 
 
 def render_page() -> str:
-    """The reference of both machines' settings."""
+    """Render the reference of ``node.toml`` and ``hospital.toml`` in Markdown."""
     return f"""\
 # The settings of a node and of a hospital
 

@@ -1,4 +1,4 @@
-"""systemd's units of a node and of a hospital. What they keep from whom: ``docs/confinement.md``."""
+"""The systemd units of a node and of a hospital. ``docs/confinement.md`` explains their restrictions."""
 
 import os
 import sys
@@ -15,11 +15,17 @@ _COLLEGIUM = Path(sys.executable).with_name("collegium")
 
 
 def render_node_units(settings_file: Path, server_kit: Path | None, authority: Path | None) -> dict[str, str]:
-    """By their files' names. The node's starts and stops the server's, which may be another user's."""
+    """Return a node's units by file name. The node's unit starts and stops the server's.
+
+    Args:
+        settings_file: The path of ``node.toml``.
+        server_kit: The NVFlare server's kit, which may belong to another user; None if there is no server.
+        authority: The CA's folder, which is hidden from the node.
+    """
     start = [_COLLEGIUM, "node", "start", "--config", settings_file, "--only=signer", "--only=supernode"]
     service_directives = [
         render_paths_directive("ReadOnlyPaths", [settings_file]),
-        # "-": it may lie on a disk that is locked away.
+        # "-" ignores missing paths: the CA may be kept offline.
         render_paths_directive("InaccessiblePaths", filter(None, [authority, server_kit]), "-"),
         *NO_GPU_DIRECTIVES,
         "# A hub can send more than fits into memory.",
@@ -42,7 +48,7 @@ def render_node_units(settings_file: Path, server_kit: Path | None, authority: P
 
 
 def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> dict[str, str]:
-    """By its file's name."""
+    """Return a hospital's unit by file name."""
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
     home, policy = settings_file.parent, hospital.policy_file
     service_directives = [
@@ -63,7 +69,7 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
 
 
 def write_units(units: Mapping[str, str], folder: Path) -> None:
-    """Write those that are not there. Raises OSError."""
+    """Write the units into ``folder``, leaving existing files unchanged."""
     create_folders(folder)
     for name, text in units.items():
         if not os.path.lexists(folder / name):
@@ -78,7 +84,7 @@ def _unit(
     service_directives: Sequence[str],
     readable: Sequence[Path] = (),
 ) -> str:
-    """It runs as the owner of the first folder that it writes in."""
+    """Render a unit that runs as the owner of its first writable folder."""
     return render_service_unit(
         f"Collegium: {description}",
         user=owner_name(writable[0]),
