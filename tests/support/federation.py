@@ -197,7 +197,7 @@ def provision(
         hospital = HospitalSettings(
             name=site,
             network=NETWORK,
-            ca_fingerprint=read_ca_fingerprint(folder / "authority"),
+            ca_fingerprint=read_ca_fingerprint(folder / "ca"),
             data_folder=world.hospital(_number(site)),
             model_cache=world.model_cache,
             policy_file=write_policy(world, site),
@@ -235,7 +235,7 @@ def allow_code_at_the_server(server: Kit) -> None:
 
 def another_kit(folder: Path, network: str, site: str) -> Kit:
     """One more hospital's kit, by the authority of the federation that was provisioned in ``folder``."""
-    return issue_kit(folder / "authority", network, site, folder / site)
+    return issue_kit(folder / "ca", network, site, folder / site)
 
 
 def own_listener(kit: Kit) -> int:

@@ -23,7 +23,7 @@ class TransportDouble:
         """As in ``Wire``."""
         data = self._offered.get(offered.reference)
         if data is None or len(data) != size_bytes:
-            raise JobFailedError("a file did not come")
+            raise JobFailedError("file download failed")
         into.write(data)
 
     def close(self) -> None:

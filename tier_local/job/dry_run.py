@@ -63,8 +63,8 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     if max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records:
         yield note(
             "voting",
-            f"no stratum has {min_stratum_records} held-out records here; the network can vote only if its hospitals "
-            "together have that many in one stratum",
+            f"no stratum has {min_stratum_records} held-out records here; the network can vote only if "
+            "its hospitals together have that many in one stratum",
         )
     if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")

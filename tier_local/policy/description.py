@@ -61,8 +61,9 @@ def _describe_privacy(settings: PrivacySettings | None) -> Iterator[str]:
     cost = privacy.mu_squared_per_update(settings)
     epsilon = privacy.compute_epsilon(cost, settings.delta)
     yield (
-        f"privacy: updates are clipped to {settings.clip_norm:g} and get noise of {settings.noise_multiplier:g} "
-        f"times that; one update is ({epsilon:.2f}, {settings.delta:g})-private for the whole hospital"
+        f"privacy: updates are clipped to {settings.clip_norm:g} and get noise of "
+        f"{settings.noise_multiplier:g} times that; "
+        f"one update is ({epsilon:.2f}, {settings.delta:g})-private for the whole hospital"
     )
     updates = max_updates_per_year(settings)
     yield f"privacy: ε at most {settings.max_epsilon_per_year:g} in 365 days: {updates} updates"

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from contracts.api.status import (
     MAX_SUMMARY_TASKS,
-    DepartureKind,
+    EgressKind,
     EgressSummary,
     EgressTotals,
     Privacy,
@@ -21,7 +21,7 @@ from tier_local.policy.egress import EgressEvent, EgressRow
 from tier_local.policy.privacy import compute_epsilon
 from tier_local.policy.schema import PrivacySettings
 
-_KINDS: Mapping[str, DepartureKind] = {
+_KINDS: Mapping[str, EgressKind] = {
     "adapter": "update",
     "metrics": "metrics",
     "loss_sums": "scores",

@@ -230,7 +230,7 @@ class PolicyEnforcer:
         ignore_hours: bool = False,
     ) -> None:
         self._job_context, self._policy_file, self._state_folder = job_context, policy_file, state_folder
-        self._now_unix_s, self._any_hour = now_unix_s, ignore_hours
+        self._now_unix_s, self._ignore_hours = now_unix_s, ignore_hours
         self._spec: TaskSpec | None = None
         self._records = 0
         self._withdrawn: set[bytes] = set()
@@ -423,7 +423,7 @@ class PolicyEnforcer:
             )
         request = WorkRequest.from_spec(spec, self._job_context.use, self._job_context.data_folder)
         for refusal in find_refusals(policy, request, self._now_unix_s()):
-            if not (self._any_hour and refusal.rule is Rule.HOURS):
+            if not (self._ignore_hours and refusal.rule is Rule.HOURS):
                 raise PolicyRefusalError(refusal.rule, refusal.detail)
         return policy
 

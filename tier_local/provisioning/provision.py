@@ -307,7 +307,7 @@ def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit
 class LocalFederation:
     """A federation provisioned on one machine: its CA, and its kits by participant name."""
 
-    ca_folder: CertificateAuthority
+    ca: CertificateAuthority
     kits: dict[str, Kit]
 
 
@@ -326,13 +326,13 @@ def provision_locally(
     Raises:
         InvalidInputError: The folder already has a CA, or NVFlare rejects a name or the address.
     """
-    ca_folder = create_ca(folder / "authority", network, host, port)
+    ca = create_ca(folder / "ca", network, host, port)
     folder_names = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
     kits = {
-        name: issue_kit(ca_folder.folder, network, name, folder / folder_name)
+        name: issue_kit(ca.folder, network, name, folder / folder_name)
         for name, folder_name in folder_names.items()
     }
-    return LocalFederation(ca_folder, kits)
+    return LocalFederation(ca, kits)
 
 
 def admin_name(network: str) -> str:

@@ -214,7 +214,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
     status, detail = _submit(federation, with_code(_job(federation, tmp_path), marker))
     assert status != "FINISHED:COMPLETED"
     for site in ("hospital-1", "hospital-2"):
-        assert f"{site}: a job brings something else than this version's configuration" in detail
+        assert f"{site}: the job contains something other" in detail
     assert not marker.exists()
 
 
@@ -361,7 +361,7 @@ def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path:
     done = run(*command, "--deadline-unix-s", str(time.time() + 8))
     assert done.returncode == 1
     assert done.stderr.count("\n") == 1
-    assert "does not answer" in done.stderr
+    assert "does not respond" in done.stderr
 
 
 def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path) -> None:
@@ -391,12 +391,12 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     fingerprint = read_request(asked).public_key_sha256
     answer = folder / "renewed.signed.zip"
     with pytest.raises(InvalidInputError, match="ask the requester again"):
-        sign_request(folder / "authority", asked, kit.name, "00" * 32, answer)
+        sign_request(folder / "ca", asked, kit.name, "00" * 32, answer)
     for other in ("hospital-2", "localhost"):
-        with pytest.raises(InvalidInputError, match=f"asks to be the site hospital-1, not {other}"):
-            sign_request(folder / "authority", asked, other, fingerprint, answer)
-    sign_request(folder / "authority", asked, kit.name, fingerprint, answer, days=400)
-    authority = read_ca_fingerprint(folder / "authority")
+        with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):
+            sign_request(folder / "ca", asked, other, fingerprint, answer)
+    sign_request(folder / "ca", asked, kit.name, fingerprint, answer, days=400)
+    authority = read_ca_fingerprint(folder / "ca")
     with pytest.raises(InvalidInputError, match="nvflare package"):
         install_kit(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
     renewed = install_kit(kit.folder / "request", answer, authority, kit.folder).certificate()
@@ -499,7 +499,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
 def test_nvflare_answers_nothing_that_nobody_has_judged(federation: Federation) -> None:
     """Of all processes of the federation, those of jobs included."""
     logs = "".join((federation.kits[name].folder / LOG_FILE).read_text() for name in ("server", *SITES))
-    assert re.findall("not judged: .*", logs) == []
+    assert re.findall("unlisted message: .*", logs) == []
     topics = set(re.findall("registered aux handler for topic (.*)", logs))
     assert "__end_run__" in topics
     assert {topic for topic in topics if not is_listed("aux_communication", topic)} == set()
@@ -507,7 +507,7 @@ def test_nvflare_answers_nothing_that_nobody_has_judged(federation: Federation) 
     refusals = re.findall("refused(?: from|:) .*", logs)
     # An answer that comes after its asker has given up, or died, is one that no round needs.
     expected = re.compile(
-        "refused from (hospital-[34]: |.*: nobody waits for this answer)|refused: a job brings something else"
+        "refused from (hospital-[34]: |.*: no request is waiting)|refused: the job contains something other"
     )
     assert {line for line in refusals if not expected.match(line)} == set()
 

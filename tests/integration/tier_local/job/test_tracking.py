@@ -164,7 +164,7 @@ def test_a_tracker_that_is_down_is_only_said_in_the_log(caplog: pytest.LogCaptur
     tracking.log_round_metrics(
         network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED
     )
-    assert caplog.messages == ["the round's figures did not reach mlflow: ConnectError"]
+    assert caplog.messages == ["the round's metrics did not reach mlflow: ConnectError"]
 
 
 def test_a_tracker_that_does_not_answer_is_left_alone(

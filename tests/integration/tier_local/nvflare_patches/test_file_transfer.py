@@ -92,7 +92,7 @@ def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: 
 @pytest.mark.parametrize("size_bytes", [CHUNK_BYTES - 1, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 2])
 def test_a_file_of_another_size_is_refused(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
     offered = publish(ends.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         ends.other.fetch(offered, BytesIO(), size_bytes)
 
 
@@ -129,7 +129,7 @@ def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
     offered = FileReference(
         owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
     )
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
 
@@ -149,7 +149,7 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     offered = FileReference(
         owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
     )
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
     downloads.delete_transaction()
     assert fetched == []
@@ -158,12 +158,12 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
 def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) -> None:
     offered = publish(ends.holder, b"x", tmp_path)
     ends.holder.close()
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         ends.other.fetch(offered, BytesIO(), 1)
 
 
 def test_what_was_never_offered_does_not_come(ends: Ends) -> None:
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         ends.other.fetch(FileReference(owner_cell="server", reference="R"), BytesIO(), 1)
 
 
@@ -171,7 +171,7 @@ def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
     """Nobody answers under this name; the fetch would ask for seconds, and pause between."""
     stop = Signal()
     stop.trigger(True)
-    with pytest.raises(JobFailedError, match="did not come"):
+    with pytest.raises(JobFailedError, match="download failed"):
         CellTransport(cells.other, stop, 60.0).fetch(
             FileReference(owner_cell="site-9", reference="R"), BytesIO(), 1
         )

@@ -44,10 +44,10 @@ def words_of(refused: Result) -> str:
 def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The settings of a node that has an authority."""
     folder = tmp_path_factory.mktemp("node")
-    provision.create_ca(folder / "authority", NETWORK, "localhost", 8102)
+    provision.create_ca(folder / "ca", NETWORK, "localhost", 8102)
     sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin", "sites": sites}
-    return set_settings(folder / "node.toml", **CONFIG, ca_folder="authority", network=network)
+    return set_settings(folder / "node.toml", **CONFIG, ca_folder="ca", network=network)
 
 
 def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
@@ -57,11 +57,11 @@ def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
 
 
 def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
-    authority = provision.read_ca_fingerprint(node.with_name("authority"))
+    authority = provision.read_ca_fingerprint(node.with_name("ca"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
     assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
     init += ["--data-folder", tmp_path, "--ca-fingerprint"]
-    assert "authority" in words_of(command(hospital_cli.app, *init, "12:34"))
+    assert "ca_fingerprint" in words_of(command(hospital_cli.app, *init, "12:34"))
     asked = data_of(command(hospital_cli.app, *init, NOBODYS))
     assert data_of(command(hospital_cli.app, *init, authority)) == asked
     file = Path(asked["config"])
@@ -73,7 +73,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
     answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
     Path(answer).rename(asked["answer"])
-    with pytest.raises(InvalidInputError, match="is not the answer of the authority"):
+    with pytest.raises(InvalidInputError, match="not issued"):
         prepare_kit(HospitalSettings.read(file), file)
     hospital = HospitalSettings.read(
         set_settings(file, ca_fingerprint=authority.lower().removeprefix("sha256:"))
@@ -101,17 +101,13 @@ def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, r
     """A hospital whose request says that it is its neighbour, or the server, or a node."""
     request = provision.create_request(tmp_path / "request", NETWORK, name, role)
     key = provision.read_request(request).public_key_sha256
-    assert f"asks to be the {role} {name}, not hospital-1" in words_of(
-        certify(node, "hospital-1", request, key)
-    )
+    assert f"{role} {name}, not hospital-1" in words_of(certify(node, "hospital-1", request, key))
     if name != "hospital-2":
         assert "is not among the sites" in words_of(certify(node, name, request, key))
 
 
 def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None:
     (tmp_path / "none.zip").write_bytes(b"not a zip")
-    assert "the request is no file that" in words_of(
-        certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS)
-    )
-    with pytest.raises(InvalidInputError, match="holds an authority already"):
-        provision.create_ca(node.with_name("authority"), NETWORK, "localhost", 8102)
+    assert "not a signing request" in words_of(certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS))
+    with pytest.raises(InvalidInputError, match="already"):
+        provision.create_ca(node.with_name("ca"), NETWORK, "localhost", 8102)

@@ -83,7 +83,7 @@ def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77)
     words = run("policy", "explain", hospital.policy_file).stdout
-    for said in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 departures"):
+    for said in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 updates"):
         assert said in words
 
 

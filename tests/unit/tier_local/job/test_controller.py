@@ -66,7 +66,7 @@ def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory
     reply_deadline_unix_s: float | None, is_said: bool
 ) -> None:
     job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
-    with pytest.raises(JobFailedError, match="no answer from two") as caught:
+    with pytest.raises(JobFailedError, match="no reply from two") as caught:
         _select_replies(job, {"one": ANSWER, "three": ANSWER})
     assert ("memory was full" in str(caught.value)) == is_said
 

@@ -61,7 +61,7 @@ def test_sums_of_other_strata_are_refused() -> None:
     ],
 )
 def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
-    with pytest.raises(JobFailedError, match="not a reply"):
+    with pytest.raises(JobFailedError, match="malformed"):
         decode_reply(wrong)
 
 

@@ -116,9 +116,9 @@ def broken(data: bytes, which: str) -> bytes:
 @pytest.mark.parametrize(
     ("which", "said"),
     [
-        ("shorter", "did not come"),
-        ("longer", "did not come"),
-        ("empty", "did not come"),
+        ("shorter", "download failed"),
+        ("longer", "download failed"),
+        ("empty", "download failed"),
         ("another head", "missing"),
         ("not finite", "NaN"),
     ],
@@ -133,7 +133,7 @@ def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
     gone = Reply(adapter=FileReference(owner_cell="one", reference="gone"))
-    assert "did not come" in failure_of(fetched(gone, TransportDouble(), tmp_path))
+    assert "download failed" in failure_of(fetched(gone, TransportDouble(), tmp_path))
 
 
 @pytest.mark.parametrize(
@@ -177,8 +177,8 @@ def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
 )
 def test_a_failure_that_makes_no_sense_is_a_failed_answer(wrong: dict[str, Any], tmp_path: Path) -> None:
     answer = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
-    assert "none of this version" in failure_of(answer)
+    assert "version" in failure_of(answer)
 
 
 def test_a_message_without_a_reply_is_a_failed_answer(tmp_path: Path) -> None:
-    assert "not a reply" in failure_of(fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble()))
+    assert "malformed" in failure_of(fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble()))

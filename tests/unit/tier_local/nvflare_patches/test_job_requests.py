@@ -25,7 +25,7 @@ def answer(site: str = "one", **headers: Any) -> Shareable:
 @pytest.mark.parametrize("channel", ["server_command", "aux_communication"])
 def test_a_site_speaks_for_itself(channel: str) -> None:
     check_job_request("one", channel, answer(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
-    with pytest.raises(MessageRefusedError, match="speaks for another"):
+    with pytest.raises(MessageRefusedError, match="identity"):
         check_job_request("one", channel, answer("two"))
 
 
@@ -38,7 +38,7 @@ def test_a_site_speaks_for_itself(channel: str) -> None:
     ],
 )
 def test_no_site_writes_into_the_servers_audit_log(headers: dict[str, Any]) -> None:
-    with pytest.raises(MessageRefusedError, match="does not name a task"):
+    with pytest.raises(MessageRefusedError, match="invalid task"):
         check_job_request("one", "server_command", answer(**headers))
 
 

@@ -91,7 +91,7 @@ def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch:
     silent, to_silent = port.both_ends()
     with silent:
         to_silent.send_frame(frame)
-        with pytest.raises(CommError, match="does not read"):
+        with pytest.raises(CommError, match="not reading"):
             to_silent.send_frame(frame)
     # What it left unread counts no more once its connection has ended.
     reader, to_reader = port.both_ends()

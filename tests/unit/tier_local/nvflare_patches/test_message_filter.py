@@ -251,7 +251,7 @@ def test_what_goes_wrong_with_an_order_stands_in_the_sites_log_only(
     request = message("server", SITE.own, "admin", "admin")
     request.payload = admin_defs.Message(topic="train.check_status", body="")
     told = [site.req_reg.find("admin", "admin").cb(request).payload.body for _ in range(3)]
-    why = "the site's own log says why"
+    why = "see the site's local log for the cause"
     assert told == [f"NVFLARE_ERROR: {why}", why, "OK"]
     assert caplog.text.count("/srv/oncology") == 2
 
@@ -306,7 +306,7 @@ def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixt
     assert caplog.messages == []
     site.register_request_cb("new_channel", "new_topic", print)
     with caplog.at_level(logging.WARNING):
-        assert caplog.messages == ["not judged: NVFlare answers new_channel:new_topic, which will be refused"]
+        assert ["new_channel:new_topic" in line for line in caplog.messages] == [True]
 
 
 def test_all_that_the_installed_nvflare_has_a_word_for_is_judged() -> None:

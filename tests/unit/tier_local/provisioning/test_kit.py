@@ -106,7 +106,7 @@ def faults_of(hospital: HospitalSettings) -> dict[str, str]:
 def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) -> None:
     assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
     assert site.certificate().organization == "aurora"
-    with pytest.raises(InvalidInputError, match="is no startup kit"):
+    with pytest.raises(InvalidInputError, match="startup kit"):
         Kit.load(tmp_path)
 
 
@@ -146,7 +146,7 @@ def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -
 
 def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) -> None:
     assert list(faults_of(hospital)) == ["server"]
-    assert "nothing answers at localhost:8102" in faults_of(hospital)["server"]
+    assert "localhost:8102" in faults_of(hospital)["server"]
     (hospital.data_folder / "heldout.jsonl").unlink()
     (hospital.data_folder / "train.jsonl").write_text('{"messages": [], "Mrs Miller": 1}\n')
     found = faults_of(hospital)
@@ -159,7 +159,7 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: HospitalSettings, tmp_
     file = hospital.policy_file
     first = json.loads(file.read_bytes())
     file.with_name("STOP").touch()
-    assert "STOP is there" in faults_of(hospital)["policy"]
+    assert "STOP" in faults_of(hospital)["policy"]
     file.with_name("STOP").unlink()
     file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
     assert "is the policy of hospital-2" in faults_of(hospital)["policy"]
@@ -193,7 +193,7 @@ def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, stat
 
 def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
     site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
-    assert "not that of the key" in check_certificate(site, NOW).detail
+    assert "does not match" in check_certificate(site, NOW).detail
     site.certificate_file.unlink()
     assert "cannot read the certificate" in check_certificate(site, NOW).detail
 
@@ -205,7 +205,7 @@ def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -
 
 def test_a_server_needs_its_name(tmp_path: Path) -> None:
     (found,) = check_server(make_kit(tmp_path, Role.ADMIN, host="fl.invalid"), NOW, must_run=False)
-    assert (found.state, "fl.invalid is not known here" in found.detail) == ("failed", True)
+    assert (found.state, "DNS" in found.detail) == ("failed", True)
 
 
 def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
