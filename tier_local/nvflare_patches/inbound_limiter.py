@@ -37,8 +37,9 @@ from tier_local.nvflare_patches.message_rules import REPLY_CHANNEL, Party
 MAX_MESSAGES = 16
 """Incomplete messages per peer. NVFlare has 128 threads in total; honest peers need two or three."""
 MAX_MESSAGE_BYTES = 2 << 20
-"""Twice the largest task spec; each adapter chunk is a separate message. Decoding a message can take 70 times
-its size.
+"""Size limit of a streamed message: twice the largest task spec.
+
+Each adapter chunk is a separate message. Decoding a message can take 70 times its size.
 """
 MAX_UNCHUNKED_BYTES = 256 << 10
 """Size limit of a message that is not streamed: a short command, or a site's part of a job."""

@@ -148,51 +148,67 @@ class AllowAllEnforcer:
     """Enforcer for a simulated site without a policy: permits everything and logs nothing."""
 
     def admit(self, spec: TaskSpec) -> None:
+        """Admit any task."""
         pass
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
+        """Return all records."""
         return records
 
     def check_record_count(self, records: int) -> None:
+        """Accept any number of records."""
         pass
 
     def log_dry_run(self) -> None:
+        """Do nothing; there is no egress log."""
         pass
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        """Select every record, each reported in its own stratum."""
         return dict.fromkeys(range(len(records)), False)
 
     def min_group_records(self) -> int:
+        """Return 1, which disables grouping."""
         return 1
 
     def withholds_metrics(self) -> bool:
+        """Return False."""
         return False
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+        """Permit training on every record."""
         return [True] * len(completion_lengths)
 
     def begin_work(self, records: int) -> None:
+        """Do nothing; there are no budgets."""
         pass
 
     def limit_gpu(self) -> None:
+        """Leave GPU memory unlimited."""
         pass
 
     def check_still_permitted(self) -> None:
+        """Do nothing; there is no policy that could change."""
         pass
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
+        """Do nothing; there is no consent ledger."""
         pass
 
     def export_summary(self) -> EgressSummary | None:
+        """Return None; there is no egress log."""
         return None
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+        """Return the result unchanged."""
         return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
+        """Return the error unchanged."""
         return error
 
     def log_locally(self, message: str) -> None:
+        """Discard the message."""
         pass
 
 
@@ -200,12 +216,15 @@ class DenyAllEnforcer(AllowAllEnforcer):
     """Enforcer for a deployed site without a policy: refuses everything."""
 
     def admit(self, spec: TaskSpec) -> None:
+        """Refuse any task."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+        """Refuse to release any result."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
+        """Strip the details from every error except a refusal, which has none."""
         return error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
 
 
@@ -238,6 +257,7 @@ class PolicyEnforcer:
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec) -> None:
+        """Check the task against the policy and its budgets, and apply the memory limit."""
         self._spec = spec
         policy = self._permitting_policy(spec)
         with lock_egress_log(self._state_folder) as log:
@@ -252,17 +272,20 @@ class PolicyEnforcer:
         resources.limit_memory(policy.resources)
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
+        """Return the records that the consent ledger does not list as withdrawn."""
         self._has_read_records = True
         with consent.open_ledger(self._state_folder) as ledger:
             self._withdrawn = ledger.withdrawn_hashes()
             return ledger.without_withdrawn(records)
 
     def check_record_count(self, records: int) -> None:
+        """Check the minimum number of records and the epoch limit."""
         self._has_read_records = True
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._job_context.use == "train", records)
 
     def log_dry_run(self) -> None:
+        """Log a successful dry run as an egress event, if the reply quota permits one."""
         policy = self._permitting_policy(self._admitted())
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
@@ -270,6 +293,7 @@ class PolicyEnforcer:
             log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+        """Select the records that belong to complete vote groups; see `vote_groups.select_records`."""
         min_records = self.min_group_records()
         with consent.open_ledger(self._state_folder) as ledger:
             selected = vote_groups.select_records(ledger, records, self._admitted().data, min_records)
@@ -279,16 +303,20 @@ class PolicyEnforcer:
         return selected
 
     def min_group_records(self) -> int:
+        """Return the policy's `min_group_records`."""
         return self._permitting_policy(self._admitted()).min_group_records
 
     def withholds_metrics(self) -> bool:
+        """Return whether the policy's `privacy.metrics` is `withheld`."""
         return self._permitting_policy(self._admitted()).withholds_metrics
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
+        """Return for each completion length whether it is within `max_completion_tokens`."""
         limit = self._permitting_policy(self._admitted()).max_completion_tokens
         return [limit is None or tokens <= limit for tokens in completion_lengths]
 
     def begin_work(self, records: int) -> None:
+        """Check the number of records and, for training, charge the steps in the egress log."""
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._records, self._has_read_records = records, True
@@ -309,15 +337,18 @@ class PolicyEnforcer:
             )
 
     def limit_gpu(self) -> None:
+        """Apply the policy's `gpu_memory_fraction`."""
         resources.limit_gpu(read_policy(self._policy_file).resources)
 
     def check_still_permitted(self) -> None:
+        """Re-check the policy and the kill switch, at most once per second."""
         if time.monotonic() < self._next_check_s:
             return
         self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
         self._permitting_policy(self._admitted())
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
+        """Write the round's records to the consent ledger, refusing if one was withdrawn meanwhile."""
         spec, job_context = self._admitted(), self._job_context
         round_info = consent.RoundInfo(
             spec.name, spec.digest, round_number, job_context.parent_digest, job_context.use
@@ -326,6 +357,7 @@ class PolicyEnforcer:
             ledger.log_use(round_info, records, int(self._now_unix_s()))
 
     def export_summary(self) -> EgressSummary | None:
+        """Summarize the egress log and log that summary, or return None if it is not shared."""
         policy = read_policy(self._policy_file)
         if not policy.share_egress_summary:
             return None
@@ -340,6 +372,7 @@ class PolicyEnforcer:
         return summary
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+        """Re-check the policy, apply noise and withhold metrics as it requires, and log the result."""
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._job_context.use == "train", self._records)
@@ -364,6 +397,7 @@ class PolicyEnforcer:
         return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
+        """Log the error locally, and return the form that may be sent after logging it as egress."""
         _append_site_log(
             self._state_folder, error.detail if isinstance(error, PolicyRefusalError) else str(error)
         )
@@ -404,6 +438,7 @@ class PolicyEnforcer:
         return redacted
 
     def log_locally(self, message: str) -> None:
+        """Append a line to `site.log` in the state folder."""
         _append_site_log(self._state_folder, message)
 
     def _admitted(self) -> TaskSpec:

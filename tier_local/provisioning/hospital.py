@@ -38,8 +38,8 @@ class HospitalSettings(BaseModel):
     network: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
     ca_fingerprint: Annotated[str, Field(pattern=r"^(?i:SHA256:)?([0-9A-Fa-f]{2}:?){32}$")]
-    """The SHA-256 fingerprint of the network's CA. Get it from the network over a separate channel, such as by
-    telephone. Certificates from any other CA are rejected.
+    """The SHA-256 fingerprint of the network's CA, received over a separate channel such as a phone call.
+    Certificates from any other CA are rejected.
     """
     data_folder: Path
     """The folder of records: train.jsonl for training, heldout.jsonl for voting. The policy must list it."""

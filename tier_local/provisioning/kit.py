@@ -52,8 +52,10 @@ _JOB_POLL_SECONDS = 0.5
 _ADMIN_TIMEOUT_SECONDS = 5.0
 """How long the server waits for a site, such as a frozen one, at each step of starting a job."""
 _SCHEDULE = {"min_schedule_interval": 1.0, "max_schedule_interval": 5.0, "max_schedule_count": 1000}
-"""How often the server retries a job that is waiting for sites. By default NVFlare backs off to ten minutes and
-gives up after ten attempts; here the submitter decides when to give up.
+"""How often the server retries a job that is waiting for sites.
+
+By default NVFlare backs off to ten minutes and gives up after ten attempts. Here the submitter decides when
+to give up.
 """
 
 
