@@ -42,7 +42,6 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
 from orchestrator.worker.retention import RetentionService, open_retention
-from orchestrator.worker.wake_up import WakeUp
 
 logger = logging.getLogger(__name__)
 
@@ -60,7 +59,7 @@ class Worker:
 
     ``coordinators`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
     ``rpc_health`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
-    ``wake_up`` where every pause has its whole length, ``upkeep`` where nothing is renewed or announced,
+    ``upkeep`` where nothing is renewed or announced,
     ``artifacts`` where no spec is read.
     """
 
@@ -75,7 +74,6 @@ class Worker:
     lease: WorkerLease | None = None
     rpc_health: RpcHealthCheck | None = None
     retention: RetentionService | None = None
-    wake_up: WakeUp | None = None
     maintenance: Callable[[], None] | None = None
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
@@ -88,13 +86,11 @@ class Worker:
         """Work until ``stop`` is set."""
         failures, interval_s = 0, self.poll_s
         while not stop.is_set():
-            interval_s, wake_up = min(2 * interval_s, self.poll_s), None
+            interval_s = min(2 * interval_s, self.poll_s)
             try:
                 if self.run_once():
                     # A call of the hub's own moves a round, and nodes wait for that: look soon for its block.
                     interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
-                elif not self._is_standby:
-                    wake_up = self.wake_up
                 failures = 0
                 self.metrics.record_success()
             except LeaseLost:
@@ -109,12 +105,7 @@ class Worker:
                 failures += 1
                 self.metrics.record_failure()
                 logger.exception("trying again after an unexpected error")
-            if wake_up is None:
-                stop.wait(
-                    backoff_delay_s(failures, 2 * self.poll_s, _MAX_BACKOFF_S) if failures else interval_s
-                )
-            else:
-                wake_up.wait(stop, interval_s)
+            stop.wait(backoff_delay_s(failures, 2 * self.poll_s, _MAX_BACKOFF_S) if failures else interval_s)
         if self.coordinators is not None:
             self.coordinators.close()
         if self.webhooks is not None:
@@ -127,7 +118,7 @@ class Worker:
         """One turn: read the chain, decide, send; nothing while another worker has the lease.
 
         Whether it sent what moves a round: the next turn sees it in its block and should come at once. What
-        nodes send hurries less (``wake_up``): what comes together shares a transaction.
+        nodes send hurries less: what comes together shares a transaction.
 
         Raises:
             LeaseLost: another worker took it meanwhile; nothing was done after that.
@@ -214,7 +205,6 @@ def build_worker(settings: Settings) -> Worker:
             endpoints.avoid,
         ),
         retention=open_retention(settings, database, clock),
-        wake_up=WakeUp(plain_database),
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=open_artifacts(settings),
     )

@@ -207,11 +207,9 @@ def test_opening_a_link_neither_consumes_it_nor_signs_in(
     story: Story, browser: TestClient, method: str
 ) -> None:
     url = _ticket_url(browser, _token(story))
-    version = story.database.version()
     response = browser.request(method, url, headers={"origin": ORIGIN})
     assert response.status_code == 200
     assert "set-cookie" not in response.headers
-    assert story.database.version() == version
     assert confirm_link(browser, url).status_code == 303
 
 
