@@ -56,11 +56,11 @@ class Network(BaseModel):
     name: Annotated[str, Field(min_length=1, max_length=100)]
     """The network's name."""
     sites: Annotated[tuple[Site, ...], Field(min_length=1, max_length=100)]
-    """The hospitals. Each has a `name` and optionally a `policy_digest`, which pins the policy that the network
+    """The hospitals. Each has a `name` and optionally a `policy_digest`, the policy that the network
     approves on its behalf.
     """
     environment: Literal["simulator", "poc", "production"] = "simulator"
-    """Where inner rounds run: `production` at the hospitals, or `simulator` or `poc` on this machine. The last
+    """Where rounds run: `production` at the hospitals, or `simulator` or `poc` on this machine. The last
     two need a `data_folder` for each site.
     """
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None

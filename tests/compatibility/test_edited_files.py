@@ -93,5 +93,5 @@ def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) 
     (tmp_path / "sources.json").write_text(json.dumps({there: "0x12"}))
 
     assert model_cache.add(model_cache.parse_model_name(there, tmp_path), tmp_path) == "0x12"
-    with pytest.raises(InvalidInputError, match=r"cannot write to the model cache .* as a user who can"):
+    with pytest.raises(InvalidInputError, match=r"cannot write to the model cache.*write access"):
         model_cache.add(model_cache.parse_model_name(missing, tmp_path), tmp_path)

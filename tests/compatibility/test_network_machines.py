@@ -276,7 +276,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     assert "fetch-model --path FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
     at_site.says("hospital", "fetch-model", "--path", tmp_path / "random-llama")
     assert "ok     trial round" in at_site.says("hospital", "doctor")
-    assert "ok     nord: it would train and vote" in at_node.says(*approve)
+    assert "ok     nord: ready" in at_node.says(*approve)
 
     # What passes, works.
     terminal.run(

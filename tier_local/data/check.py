@@ -208,10 +208,8 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
     is_held_out = split.is_held_out
     if is_held_out.all() or not is_held_out.any():
         raise InvalidInputError(
-            (
-                "cannot hold out any records: no stratum has two usable records that are not near-duplicates; "
-                "move text that all records share to the start of the prompt, or into a system message"
-            )
+            "cannot hold out any records: no stratum has two usable records that are not near-duplicates; "
+            "move text that all records share to the start of the prompt, or into a system message"
         )
     make_output_folder(folder)
     try:

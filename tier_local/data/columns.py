@@ -114,10 +114,8 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     if not is_known:
         where = " in its first line" if file.format == "CSV" else ""
         raise InvalidInputError(
-            (
-                f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
-                "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME)"
-            )
+            f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
+            "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME)"
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}

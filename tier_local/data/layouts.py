@@ -120,10 +120,8 @@ class Layout:
         # Use all rows, because files are often sorted by label.
         if (option_parser := infer_option_parser(layout._completions_with_options(file))) is None:
             raise InvalidInputError(
-                (
-                    f"{file.path}: cannot tell whether the numeric answers count options from 0 or 1; use "
-                    "letters instead"
-                )
+                f"{file.path}: cannot tell whether the numeric answers count options from 0 or 1; use "
+                "letters instead"
             )
         return replace(layout, option_parser=option_parser)
 

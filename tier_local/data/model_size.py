@@ -107,8 +107,6 @@ def require_fits_context(spec: TaskSpec, folder: Path) -> None:
     longest = spec.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
     if context_length is not None and longest > context_length:
         raise InvalidInputError(
-            (
-                f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "
-                f"{context_length}; lower max_tokens"
-            )
+            f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "
+            f"{context_length}; lower max_tokens"
         )

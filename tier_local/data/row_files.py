@@ -290,10 +290,8 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
             more = text.read(_CHUNK_BYTES)
             if not more or len(buffer) - position > _MAX_CHARACTERS:
                 raise InvalidInputError(
-                    (
-                        f"{path} is invalid or truncated JSON from record {number} on; with JSON lines, only "
-                        "invalid records would be lost"
-                    )
+                    f"{path} is invalid or truncated JSON from record {number} on; with JSON lines, only "
+                    "invalid records would be lost"
                 ) from None
             buffer, position = buffer[position:] + more, 0
             continue
@@ -328,10 +326,8 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         except csv.Error:
             if reader.line_num - position > _MAX_LINES:
                 raise InvalidInputError(
-                    (
-                        f"{path}: unclosed quotation mark in line {position} or later; the rows after it cannot "
-                        "be separated"
-                    )
+                    f"{path}: unclosed quotation mark in line {position} or later; the rows after it cannot "
+                    "be separated"
                 ) from None
             fault = InvalidRecordError(
                 "the record", 'unbalanced quotation marks; write one inside a field as ""'

@@ -246,10 +246,8 @@ def run_job(request: JobRequest) -> JobResult:
     # On the disk: this process itself may have said that it does without torch.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
         raise InvalidInputError(
-            (
-                f"the {request.network.environment} environment runs the sites on this machine: install "
-                "collegium[hospital] here"
-            )
+            f"the {request.network.environment} environment runs the sites on this machine: install "
+            "collegium[hospital] here"
         )
     started = time.monotonic()
     request.check_deadline()

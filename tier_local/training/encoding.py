@@ -208,10 +208,8 @@ class Encoder:
             self.label_token_ids = self._encode_labels(data)
         elif self.end_of_turn_token_id is None:
             raise InvalidInputError(
-                (
-                    "the base model has no end-of-turn token, so it would never stop generating; set eos_token "
-                    "in its tokenizer_config.json, and add the model under a new name"
-                )
+                "the base model has no end-of-turn token, so it would never stop generating; set eos_token "
+                "in its tokenizer_config.json, and add the model under a new name"
             )
 
     def encode(
@@ -301,10 +299,8 @@ class Encoder:
                 spans.append((len(prompt), self._end_of_turn(completed)))
             elif is_last:
                 raise InvalidInputError(
-                    (
-                        "the base model's chat template renders the prompt differently once a completion "
-                        'follows, so the loss mask cannot be built; set data.template to "plain"'
-                    )
+                    "the base model's chat template renders the prompt differently once a completion "
+                    'follows, so the loss mask cannot be built; set data.template to "plain"'
                 )
         tokens, starts, ends = self._tokenize(full)
         loss_mask = np.zeros(len(tokens), dtype=np.bool_)
@@ -359,10 +355,8 @@ class Encoder:
             # Without an end token, "urgent" would always be at least as likely as "urgent surgery".
             if self.end_of_turn_token_id is None:
                 raise InvalidInputError(
-                    (
-                        "one label is a prefix of another, and the base model has no end-of-turn token to "
-                        "separate them"
-                    )
+                    "one label is a prefix of another, and the base model has no end-of-turn token to "
+                    "separate them"
                 )
             answers = [(*label, self.end_of_turn_token_id) for label in answers]
         return tuple(answers)

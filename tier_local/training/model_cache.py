@@ -106,10 +106,8 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         if cached_digest not in (None, digest):
             # Drafts name a model only by its source, so a source must not change its meaning.
             raise InvalidInputError(
-                (
-                    f"{source} already names another model in {cache}; add this one under a new name: collegium "
-                    f"local model add folder:NAME --path {folder} --model-cache {cache}"
-                )
+                f"{source} already names another model in {cache}; add this one under a new name: collegium "
+                f"local model add folder:NAME --path {folder} --model-cache {cache}"
             )
         atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
         return digest
@@ -213,10 +211,8 @@ def _lock(cache: Path) -> Iterator[None]:
         file = (cache / _LOCK_FILE).open("w")
     except OSError as error:
         raise _ReadOnlyCacheError(
-            (
-                f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user with "
-                "write access, or choose another folder"
-            )
+            f"cannot write to the model cache {cache} ({error.strerror}): add the model as a user with "
+            "write access, or choose another folder"
         ) from error
     with file:
         wait_for_lock(file)

@@ -63,10 +63,8 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
     if not (folder / CONFIG_FILE).is_file():
         if (folder / "adapter_config.json").is_file():
             raise InvalidInputError(
-                (
-                    f"{folder} contains an adapter, not a model; merge it first with PEFT's merge_and_unload, "
-                    "then call save_pretrained"
-                )
+                f"{folder} contains an adapter, not a model; merge it first with PEFT's merge_and_unload, "
+                "then call save_pretrained"
             )
         raise InvalidInputError(f"{folder} is not a model folder: it has no {CONFIG_FILE}")
     weights = tuple(_weight_files(folder))
@@ -213,10 +211,8 @@ def _weight_files(folder: Path) -> Iterator[str]:
         yield WEIGHTS_FILE
     elif any(next(folder.glob(pattern), None) for pattern in _PICKLED):
         raise InvalidInputError(
-            (
-                f"the weights in {folder} are pickled, and loading them could run code; convert them to "
-                "safetensors with save_pretrained, or use a revision that has safetensors"
-            )
+            f"the weights in {folder} are pickled, and loading them could run code; convert them to "
+            "safetensors with save_pretrained, or use a revision that has safetensors"
         )
     else:
         raise InvalidInputError(f"the model in {folder} has no weights; {WEIGHTS_FILE} is needed")

@@ -187,17 +187,13 @@ def _require_causal_language_model(folder: Path) -> None:
         config = AutoConfig.from_pretrained(folder, trust_remote_code=False, local_files_only=True)
     except (ValueError, OSError, KeyError) as error:
         raise InvalidInputError(
-            (
-                "this version of Transformers does not support the model's architecture, and remote code is "
-                f"never run: {str(error).strip().splitlines()[0]}"
-            )
+            "this version of Transformers does not support the model's architecture, and remote code is "
+            f"never run: {str(error).strip().splitlines()[0]}"
         ) from error
     resolve_auto_class(config)
     stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
     if stored not in (None, "bitsandbytes"):
         raise InvalidInputError(
-            (
-                f"the model is quantized with {stored}, which not every machine can train; use its bfloat16 "
-                "version, with the precision nf4 for 4-bit training"
-            )
+            f"the model is quantized with {stored}, which not every machine can train; use its bfloat16 "
+            "version, with the precision nf4 for 4-bit training"
         )

@@ -72,10 +72,8 @@ def _require_matching_vocabulary(model: PreTrainedModel, tokenizer: PreTrainedTo
     vocab_size = len(model.get_input_embeddings().weight)
     if max(used_ids) >= vocab_size:
         raise InvalidInputError(
-            (
-                f"the tokenizer does not match the model: it emits token id {max(used_ids)}, but the model has "
-                f"{vocab_size} embeddings"
-            )
+            f"the tokenizer does not match the model: it emits token id {max(used_ids)}, but the model has "
+            f"{vocab_size} embeddings"
         )
 
 
@@ -97,10 +95,8 @@ def _require_causal(model: PreTrainedModel, language_model: LanguageModel, token
     gradient_1TH = seen[0].grad
     if gradient_1TH is None or gradient_1TH[:, -1].any():
         raise InvalidInputError(
-            (
-                f"this {model.config.model_type} model attends to later tokens and would see its targets; use a "
-                "causal language model"
-            )
+            f"this {model.config.model_type} model attends to later tokens and would see its targets; use a "
+            "causal language model"
         )
 
 
@@ -110,8 +106,6 @@ def _require_separable_head(model: PreTrainedModel, language_model: LanguageMode
         split_TV = language_model.logits(language_model.hidden_states(tokens_1T)[0])
     if (split_TV - full_TV).float().norm() > _RELATIVE_TOLERANCE * full_TV.float().norm():
         raise InvalidInputError(
-            (
-                f"cannot run the LM head of this {model.config.model_type} model separately from its decoder; "
-                "use another model"
-            )
+            f"cannot run the LM head of this {model.config.model_type} model separately from its decoder; "
+            "use another model"
         )

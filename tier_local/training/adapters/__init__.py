@@ -72,10 +72,8 @@ def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> 
             raise
         reason = next(iter(str(error).strip().splitlines()), type(error).__name__)
         raise InvalidInputError(
-            (
-                f"the method {spec.method} does not support {model.config.model_type} models; choose another "
-                f"method ({reason})"
-            )
+            f"the method {spec.method} does not support {model.config.model_type} models; choose another "
+            f"method ({reason})"
         ) from error
     return attached.extract()
 

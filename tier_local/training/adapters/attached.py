@@ -92,10 +92,8 @@ class PeftAdapter(AttachedAdapter):
         saved = get_peft_model_state_dict(self.outer)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
             raise InvalidInputError(
-                (
-                    "PEFT cannot save all trainable parameters for the task's target_modules; choose other "
-                    "modules"
-                )
+                "PEFT cannot save all trainable parameters for the task's target_modules; choose other "
+                "modules"
             )
         self._disabled = ExitStack()
 

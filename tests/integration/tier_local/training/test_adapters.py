@@ -200,7 +200,7 @@ def test_layers_that_peft_refuses_are_not_adapted() -> None:
     config = AutoConfig.for_model("mamba", vocab_size=64, hidden_size=16, num_hidden_layers=2, state_size=4)
     model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
     with pytest.raises(
-        InvalidInputError, match="no linear layer 'out_proj' there; it has dt_proj, in_proj, x_proj"
+        InvalidInputError, match="no linear layer 'out_proj'; available: dt_proj, in_proj, x_proj"
     ):
         attach(model, Lora(method="lora", rank=2, alpha=4, target_modules=("out_proj",)))
     adapted = {
@@ -242,7 +242,7 @@ def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[st
 def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> None:
     """One has no keys and values, the other has them in some blocks."""
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
-    with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not fit a {family}; "):
+    with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not support {family} "):
         create_initial_adapter(PrefixTuning(method="prefix_tuning", num_virtual_tokens=3), model, 1)
 
 

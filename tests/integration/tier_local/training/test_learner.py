@@ -178,7 +178,7 @@ def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
     ("change", "reason"),
     [
         ({"layers_to_transform": (4,)}, "adapts block 4, the base model has 4"),
-        ({"target_modules": ("nothing",)}, "no linear layer 'nothing' there; it has down_proj, gate_proj"),
+        ({"target_modules": ("nothing",)}, "no linear layer 'nothing'; available: down_proj, gate_proj"),
     ],
 )
 def test_an_adapter_that_does_not_fit_the_model_is_refused(

@@ -98,7 +98,7 @@ def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None]
 
 def test_a_model_that_reads_ahead_is_refused(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
-    with pytest.raises(InvalidInputError, match="a bert reads ahead"):
+    with pytest.raises(InvalidInputError, match="bert model attends to later"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 

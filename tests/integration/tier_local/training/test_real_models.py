@@ -90,6 +90,6 @@ def test_a_model_of_a_wrong_kind_is_refused_before_its_weights_come(
         "_download_file",
         lambda name, file, **where: asked.append(file) or get(name, file, **where),
     )
-    with pytest.raises(InvalidInputError, match="a t5 is no causal language model"):
+    with pytest.raises(InvalidInputError, match="t5 is not a causal"):
         model_cache.add(model_cache.parse_model_name("hub:google-t5/t5-small", tmp_path), tmp_path)
     assert "model.safetensors" not in asked

@@ -132,7 +132,7 @@ def test_why_no_record_can_be_used_is_said(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="reason: completion: matches none"):
         drafted(tmp_path, [row])
     called = {"messages": [{"role": "user", "content": "x"}, {"role": "tool", "content": "Smith"}]}
-    with pytest.raises(InvalidInputError, match="usable for training.*reason: ") as refusal:
+    with pytest.raises(InvalidInputError, match=r"usable for training.*reason: ") as refusal:
         drafted(tmp_path, [called])
     assert "Smith" not in str(refusal.value)
 

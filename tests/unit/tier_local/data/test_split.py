@@ -128,6 +128,6 @@ def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
     parted = split_records(records, np.array(checked.strata))
     assert parted.possible_leaks == (parted.is_held_out.sum() if is_said else 0)
     assert (
-        "one letter many times"
+        "one document repeated"
         in format_check_report(build_check_report({}, task_spec().data, checked, parted))
     ) is is_said

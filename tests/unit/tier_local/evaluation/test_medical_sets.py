@@ -79,7 +79,7 @@ def test_pubmedqas_own_file_has_its_questions_by_number(tmp_path: Path) -> None:
 def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: Path) -> None:
     lines = [QUESTION | MCQ["ours"][1], QUESTION | fields]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, lines)))
-    with pytest.raises(InvalidInputError, match="line 2: .*medqa"):
+    with pytest.raises(InvalidInputError, match=r"line 2: .*medqa"):
         load_benchmark(tmp_path / "set.jsonl", MedicalSet.MEDQA)
 
 

@@ -68,7 +68,7 @@ def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory
     job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
     with pytest.raises(JobFailedError, match="no reply from two") as caught:
         _select_replies(job, {"one": ANSWER, "three": ANSWER})
-    assert ("memory was full" in str(caught.value)) == is_said
+    assert ("out of memory" in str(caught.value)) == is_said
 
 
 REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(JobFailedError("no memory"))

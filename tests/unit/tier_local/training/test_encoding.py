@@ -149,9 +149,9 @@ def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_
 
 
 def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
-    with pytest.raises(InvalidInputError, match="data.template"):
+    with pytest.raises(InvalidInputError, match=r"data\.template"):
         encoded(tokenizer_of(ANSWER_FIRST), talk("a", "b"))
-    with pytest.raises(InvalidInputError, match="data.template"):
+    with pytest.raises(InvalidInputError, match=r"data\.template"):
         Encoder(tokenizer_of(None), ChatData(kind="chat", max_tokens=9))
 
 
@@ -226,19 +226,19 @@ def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
 def test_answers_are_words_of_any_length() -> None:
     tokenizer = tokenizer_of()
     assert Encoder(tokenizer, choices()).label_token_ids == tuple((i,) for i in tokenizer.encode("ab"))
-    shown = Encoder(tokenizer, choices(shown={"a": "yes"}))
+    shown = Encoder(tokenizer, choices(label_words={"a": "yes"}))
     assert [tokenizer.decode(answer) for answer in shown.label_token_ids] == ["yes", "b"]
 
 
 def test_a_label_ends_where_another_one_goes_on() -> None:
     """Without an end, the longer one could never be the likelier."""
     tokenizer = tokenizer_of()
-    ended = Encoder(tokenizer, choices(shown={"a": "1", "b": "12"})).label_token_ids
+    ended = Encoder(tokenizer, choices(label_words={"a": "1", "b": "12"})).label_token_ids
     assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
     endless = tokenizer_of("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="prefix of another"):
-        Encoder(endless, choices(shown={"a": "1", "b": "12"}))
+        Encoder(endless, choices(label_words={"a": "1", "b": "12"}))
 
 
 def test_of_a_question_that_is_too_long_the_text_is_cut_and_not_the_prompt() -> None:

@@ -57,7 +57,7 @@ def test_conversations_know_their_stratum_where_the_task_has_some(tmp_path: Path
         (f'{{"text": "x", "label": "a", "{PATIENT}": 1}}', "Extra inputs are not permitted"),
         (f'{{"text": "{PATIENT}", "label": "a"', "not JSON"),
         (f'["{PATIENT}"]', "object"),
-        (json.dumps({"text": "x" * (1 << 20), "label": "a"}), "at most 1048576 bytes"),
+        (json.dumps({"text": "x" * (1 << 20), "label": "a"}), "1048576 bytes"),
     ],
 )
 def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:
