@@ -24,11 +24,11 @@ from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.common.clock import Clock, SystemClock
 from orchestrator.composition import (
-    WebhookOutlet,
+    WebhookConfig,
     build_services,
+    load_webhook_config,
     open_artifacts,
     open_database,
-    open_outlet,
     open_signers,
 )
 from orchestrator.database import Database
@@ -39,21 +39,21 @@ from orchestrator.governance.council import task_routes as task_actions
 from orchestrator.governance.drafts import routes as drafts
 from orchestrator.governance.enrolment import routes as enrolment
 from orchestrator.governance.members import routes as nodes
-from orchestrator.governance.members import status_routes as declarations
+from orchestrator.governance.members import status_routes as status
 from orchestrator.governance.members import withdrawal_routes as withdrawals
 from orchestrator.identity import session_routes as sessions
 from orchestrator.identity import sign_in_routes as sign_in
 from orchestrator.identity import token_routes as tokens
-from orchestrator.identity import user_routes as people
+from orchestrator.identity import user_routes as users
 from orchestrator.models import evaluation_routes as evaluations
 from orchestrator.models import routes as models
 from orchestrator.monitoring import health, metrics
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.metrics import HubCollector, Metrics
-from orchestrator.monitoring.request_metrics import ObservationMiddleware
+from orchestrator.monitoring.request_metrics import RequestMetricsMiddleware
 from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
-from orchestrator.reports.compliance import routes as papers
+from orchestrator.reports.compliance import routes as compliance
 from orchestrator.reports.overview import routes as overview
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
@@ -65,9 +65,9 @@ from orchestrator.tasks import routes as tasks
 from orchestrator.web import openapi, problems
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.header_limits import HeadLimitMiddleware
+from orchestrator.web.header_limits import HeaderLimitMiddleware
 from orchestrator.web.headers import HeadersMiddleware
-from orchestrator.web.timeouts import DeadlineMiddleware
+from orchestrator.web.timeouts import TimeoutMiddleware
 from orchestrator.webhooks import routes as webhooks
 
 _own_router = APIRouter(route_class=AuthenticatedRoute)
@@ -85,7 +85,7 @@ _ROUTERS = (
     absences.router,
     evaluations.router,
     models.router,
-    papers.router,
+    compliance.router,
     intents.router,
     results.router,
     tokens.router,
@@ -93,17 +93,17 @@ _ROUTERS = (
     audit.router,
     enrolment.open_router,
     enrolment.router,
-    declarations.router,
+    status.router,
     withdrawals.router,
     events.router,
     metrics.router,
     webhooks.router,
     sessions.router,
-    people.router,
+    users.router,
     comments.router,
     overview.router,
 )
-_USUAL = AppOptions()
+_DEFAULT_OPTIONS = AppOptions()
 
 
 def create_app(
@@ -111,31 +111,31 @@ def create_app(
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
-    outlet: WebhookOutlet | None = None,
-    options: AppOptions = _USUAL,
+    outlet: WebhookConfig | None = None,
+    options: AppOptions = _DEFAULT_OPTIONS,
     contract_signers: ContractSigners | None = None,
 ) -> FastAPI:
     """The application over given adapters; ``deployment`` names the contracts that nodes sign for.
 
     Without an ``outlet`` there are no webhooks; without ``contract_signers`` only keys sign.
     """
-    outlet = outlet or WebhookOutlet()
+    outlet = outlet or WebhookConfig()
     services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
     audit_log = services[AuditService]
     # The API's description is served behind a token; the interactive pages would load foreign scripts.
-    app = FastAPI(openapi_url=None, lifespan=_running(audit_log))
+    app = FastAPI(openapi_url=None, lifespan=_build_lifespan(audit_log))
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
     app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
     problems.install(app)
-    app.openapi = cache(describe_app)  # type: ignore[method-assign]
+    app.openapi = cache(build_openapi_schema)  # type: ignore[method-assign]
     for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
         # Not ``include_router``: it would describe every route a second time, in the first requests.
         app.router.routes.extend(router.routes)
-    app.add_middleware(DeadlineMiddleware, streamed_prefix=artifact_router.PREFIX)
+    app.add_middleware(TimeoutMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
-    app.add_middleware(HeadLimitMiddleware)
-    app.add_middleware(ObservationMiddleware, metrics=app.state.metrics)
+    app.add_middleware(HeaderLimitMiddleware)
+    app.add_middleware(RequestMetricsMiddleware, metrics=app.state.metrics)
     # Added last, so that it is outermost: errors of the others carry the id and the headers too.
     app.add_middleware(HeadersMiddleware, is_https=options.is_https)
     return app
@@ -151,7 +151,7 @@ def create_app_from_environment() -> FastAPI:
         open_artifacts(settings),
         deployment,
         SystemClock(),
-        open_outlet(settings),
+        load_webhook_config(settings),
         settings.app_options(),
         open_signers(settings, deployment),
     )
@@ -161,7 +161,7 @@ def create_app_from_environment() -> FastAPI:
     return app
 
 
-def _running(audit_log: AuditService) -> Lifespan[FastAPI]:
+def _build_lifespan(audit_log: AuditService) -> Lifespan[FastAPI]:
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
         # One for each who is at work: turns are waited for in ``Places`` alone, where nobody pushes in.
@@ -172,14 +172,14 @@ def _running(audit_log: AuditService) -> Lifespan[FastAPI]:
     return lifespan
 
 
-def describe_app() -> dict[str, Any]:
+def build_openapi_schema() -> dict[str, Any]:
     """The description of the API (OpenAPI), as every such application gives it."""
     return openapi.describe([route for router in _ROUTERS for route in router.routes])
 
 
 @cache
 def _description_bytes() -> bytes:
-    return bytes(JSONResponse(describe_app()).body)
+    return bytes(JSONResponse(build_openapi_schema()).body)
 
 
 @_own_router.get("/v1/openapi.json", operation_id="describe", include_in_schema=False)

@@ -27,7 +27,7 @@ from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.users import UserService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
@@ -35,7 +35,7 @@ from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.rounds.comments.service import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
-from orchestrator.web.access.concurrency_limiter import Places
+from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
@@ -46,7 +46,7 @@ from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 
 @dataclass(frozen=True)
-class WebhookOutlet:
+class WebhookConfig:
     """What webhooks need; ``key`` None where there are none."""
 
     receivers: WebhookReceivers = field(default_factory=lambda: HttpReceivers(development=False))
@@ -58,7 +58,7 @@ def build_services(
     artifacts: ArtifactStore,
     deployment: Deployment,
     clock: Clock,
-    outlet: WebhookOutlet,
+    outlet: WebhookConfig,
     options: AppOptions,
     contract_signers: ContractSigners | None,
 ) -> Services:
@@ -75,7 +75,7 @@ def build_services(
         options,
         throttle,
         actions,
-        Places(),
+        RequestSlots(),
         # What strangers cause without being let in is no deed: attempts have audit rows of their own.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
@@ -91,7 +91,7 @@ def build_services(
         StatusService(database, clock),
         WithdrawalService(database, clock),
         SessionService(database, clock),
-        PeopleService(database, clock),
+        UserService(database, clock),
         CommentService(database, clock),
         AuditSelfCheck(database, clock),
         deployment,
@@ -134,15 +134,15 @@ def open_artifacts(settings: Settings) -> ArtifactStore:
     )
 
 
-def open_outlet(settings: Settings) -> WebhookOutlet:
+def load_webhook_config(settings: Settings) -> WebhookConfig:
     """What webhooks need, as the settings say. Raises SettingsError."""
     key = settings.webhook_key()
-    return WebhookOutlet(
+    return WebhookConfig(
         receivers=HttpReceivers(settings.development), key=None if key is None else WebhookKey(key)
     )
 
 
-def build_deliveries(database: Database, outlet: WebhookOutlet, clock: Clock) -> WebhookDeliveries | None:
+def build_deliveries(database: Database, outlet: WebhookConfig, clock: Clock) -> WebhookDeliveries | None:
     """What delivers webhooks; None without a key."""
     if outlet.key is None:
         return None

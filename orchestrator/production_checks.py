@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from sqlalchemy import make_url
 from sqlalchemy.exc import ArgumentError
 
-from orchestrator.settings import Settings, named
+from orchestrator.settings import Settings, describe_setting
 
 _MIN_SECRET_LENGTH = 32
 _MIN_PASSWORD_LENGTH = 16
@@ -16,7 +16,7 @@ _MIN_DIFFERENT = 10
 _MIN_DIFFERENT_OF_PASSWORD = 6
 
 
-def weaknesses(settings: Settings) -> tuple[str, ...]:
+def find_insecure_settings(settings: Settings) -> tuple[str, ...]:
     """Every reason not to start, as a sentence that names the setting; none in development mode."""
     if settings.mode == "development":
         return ()
@@ -26,16 +26,18 @@ def weaknesses(settings: Settings) -> tuple[str, ...]:
 def _addresses(settings: Settings) -> list[str]:
     found = []
     if settings.public_url is None or urlsplit(settings.public_url).scheme != "https":
-        found.append(f"{named('public_url')} must be the https address by which the hub is reached")
+        found.append(
+            f"{describe_setting('public_url')} must be the https address by which the hub is reached"
+        )
     if settings.oidc_issuer is not None and urlsplit(settings.oidc_issuer).scheme != "https":
-        found.append(f"{named('oidc_issuer')} must be https")
+        found.append(f"{describe_setting('oidc_issuer')} must be https")
     return found
 
 
 def _secrets(settings: Settings) -> list[str]:
-    files = {named("webhook_key_file"): settings.webhook_key_file}
+    files = {describe_setting("webhook_key_file"): settings.webhook_key_file}
     if settings.oidc_issuer is not None:
-        files[named("oidc_client_secret_file")] = settings.oidc_client_secret_file
+        files[describe_setting("oidc_client_secret_file")] = settings.oidc_client_secret_file
     found = [
         f"{name} must hold {_MIN_SECRET_LENGTH} random characters"
         for name, file in files.items()
@@ -44,12 +46,12 @@ def _secrets(settings: Settings) -> list[str]:
     try:
         password = make_url(settings.database_url).password
     except ArgumentError:
-        return [*found, f"{named('database_url')} is no address of a database"]
+        return [*found, f"{describe_setting('database_url')} is no address of a database"]
     if password is not None and (
         len(password) < _MIN_PASSWORD_LENGTH or len(set(password)) < _MIN_DIFFERENT_OF_PASSWORD
     ):
         found.append(
-            f"{named('database_url')} needs a password of {_MIN_PASSWORD_LENGTH} random characters or more"
+            f"{describe_setting('database_url')} needs a password of {_MIN_PASSWORD_LENGTH} random characters or more"
         )
     return found
 
@@ -64,13 +66,13 @@ def _is_weak(file: Path) -> bool:
 
 def _files(settings: Settings) -> list[str]:
     files = [
-        (named("relayer_key_file"), settings.relayer_key_file),
-        (named("oidc_client_secret_file"), settings.oidc_client_secret_file),
-        (named("webhook_key_file"), settings.webhook_key_file),
+        (describe_setting("relayer_key_file"), settings.relayer_key_file),
+        (describe_setting("oidc_client_secret_file"), settings.oidc_client_secret_file),
+        (describe_setting("webhook_key_file"), settings.webhook_key_file),
     ]
     if settings.token_folder.is_dir():
         files += [
-            (named("token_folder"), file)
+            (describe_setting("token_folder"), file)
             for file in sorted(settings.token_folder.iterdir())
             if file.is_file()
         ]

@@ -145,7 +145,7 @@ class Settings(BaseSettings):
     """Addresses of proxies whose X-Forwarded-For is believed, with commas between them."""
     api_processes: Annotated[int, Field(ge=1, le=256)] = 1
     """How many ``collegium serve`` answer for this hub; each allows its share of the limits."""
-    request_limit: str | None = "6000/minute"
+    rate_limit: str | None = "6000/minute"
     """Requests of one network, or of an auditor; admins and the coordinator may ask five times as often."""
     oidc_issuer: str | None = None
     """The identity provider of people; without it there is no single sign-on."""
@@ -168,13 +168,13 @@ class Settings(BaseSettings):
     @property
     def local_url(self) -> str:
         """Where this machine reaches the API."""
-        host = _reached(self.host)
+        host = _connect_host(self.host)
         return f"http://[{host}]:{self.port}" if ":" in host else f"http://{host}:{self.port}"
 
     @property
     def proxy_address(self) -> tuple[str, int]:
         """Where this machine reaches the proxy."""
-        return _reached(self.proxy_host), self.proxy_port or urlsplit(self.public_url or "").port or 443
+        return _connect_host(self.proxy_host), self.proxy_port or urlsplit(self.public_url or "").port or 443
 
     def proxies(self) -> tuple[IPv4Network | IPv6Network, ...]:
         """What ``trusted_proxies`` names; ``*`` is everybody. Raises SettingsError."""
@@ -182,32 +182,34 @@ class Settings(BaseSettings):
         try:
             return tuple(ip_network(each, strict=False) for each in listed if each)
         except ValueError as error:
-            raise SettingsError(f"{named('trusted_proxies')}: {error}") from error
+            raise SettingsError(f"{describe_setting('trusted_proxies')}: {error}") from error
 
     def app_options(self) -> AppOptions:
         """What the web application takes of the settings. Raises SettingsError."""
         try:
             roles = RoleMap.parse(self.oidc_roles)
-            limits = Limits(requests=self.request_limit, processes=self.api_processes)
+            limits = Limits(requests=self.rate_limit, processes=self.api_processes)
             limits.check()
         except ValueError as error:
-            raise SettingsError(f"{named('oidc_roles')}, or {named('request_limit')}: {error}") from error
+            raise SettingsError(
+                f"{describe_setting('oidc_roles')}, or {describe_setting('rate_limit')}: {error}"
+            ) from error
         return AppOptions(
             public_url=self.public_url or f"http://{self.host}:{self.port}",
             limits=limits,
             identity_provider=self._identity_provider(),
             roles=roles,
-            hub_ca=self._authority(),
+            hub_ca=self._read_ca_certificate(),
             node_gas_daily=self.node_gas_daily,
             artifact_daily_bytes=self.artifact_daily_bytes,
             artifact_retention_days=self.artifact_retention_days,
         )
 
-    def _authority(self) -> str | None:
+    def _read_ca_certificate(self) -> str | None:
         try:
             return None if self.ca_file is None else self.ca_file.read_text(errors="replace")
         except OSError as error:
-            raise SettingsError(f"{named('ca_file')}: {self.ca_file}: {error.strerror}") from error
+            raise SettingsError(f"{describe_setting('ca_file')}: {self.ca_file}: {error.strerror}") from error
 
     def _identity_provider(self) -> "OidcProvider | None":
         if self.oidc_issuer is None:
@@ -215,11 +217,11 @@ class Settings(BaseSettings):
         # Authlib is loaded where people sign in by it, and nowhere else.
         from orchestrator.identity.oidc import OidcProvider
 
-        secret_file = _given(self.oidc_client_secret_file, "oidc_client_secret_file")
+        secret_file = _require_setting(self.oidc_client_secret_file, "oidc_client_secret_file")
         try:
             secret = read_private(secret_file)
         except PrivateFileError as error:
-            raise SettingsError(f"{named('oidc_client_secret_file')}: {error}") from error
+            raise SettingsError(f"{describe_setting('oidc_client_secret_file')}: {error}") from error
         return OidcProvider(
             issuer=self.oidc_issuer,
             client_id=self.oidc_client_id,
@@ -240,7 +242,7 @@ class Settings(BaseSettings):
             return Deployment.parse(self.deployment_file.read_bytes())
         except OSError as error:
             raise SettingsError(
-                f"{named('deployment_file')}: {self.deployment_file}: {error.strerror}; "
+                f"{describe_setting('deployment_file')}: {self.deployment_file}: {error.strerror}; "
                 "`collegium hub init` writes it"
             ) from error
 
@@ -251,7 +253,7 @@ class Settings(BaseSettings):
 
     def chain_rpc_url(self) -> str:
         """``rpc_url``. Raises SettingsError without it."""
-        return _given(self.rpc_url, "rpc_url")
+        return _require_setting(self.rpc_url, "rpc_url")
 
     def chain_rpc_urls(self) -> tuple[str, ...]:
         """``rpc_url``, and ``second_rpc_url`` where there is one. Raises SettingsError without the first."""
@@ -260,7 +262,7 @@ class Settings(BaseSettings):
 
     def relayer_key(self) -> Path:
         """``relayer_key_file``. Raises SettingsError without it."""
-        return _given(self.relayer_key_file, "relayer_key_file")
+        return _require_setting(self.relayer_key_file, "relayer_key_file")
 
     def webhook_key(self) -> bytes | None:
         """What is in ``webhook_key_file``; None without it. Raises SettingsError."""
@@ -270,11 +272,11 @@ class Settings(BaseSettings):
             key = self.webhook_key_file.read_bytes().strip()
         except OSError as error:
             raise SettingsError(
-                f"{named('webhook_key_file')}: {self.webhook_key_file}: {error.strerror}"
+                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: {error.strerror}"
             ) from error
         if len(key) < _MIN_KEY_BYTES:
             raise SettingsError(
-                f"{named('webhook_key_file')}: {self.webhook_key_file}: fewer than {_MIN_KEY_BYTES} bytes; "
+                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: fewer than {_MIN_KEY_BYTES} bytes; "
                 "`openssl rand -hex 32` makes a key"
             )
         return key
@@ -283,10 +285,10 @@ class Settings(BaseSettings):
 def load_settings() -> Settings:
     """The settings of this machine. Raises SettingsError, InvalidSettingsError."""
     file = settings_file()
-    return settings_of({} if file is None else read_values(file, Settings.model_fields), file)
+    return build_settings({} if file is None else read_values(file, Settings.model_fields), file)
 
 
-def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
+def build_settings(written: dict[str, Any], file: Path | None) -> Settings:
     """The settings with what a file sets; its paths start at its folder. Raises SettingsError."""
     overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
     # TOML has no null, and an empty path would be the file's own folder.
@@ -295,9 +297,9 @@ def settings_of(written: dict[str, Any], file: Path | None) -> Settings:
     try:
         settings = Settings(**{name: value for name, value in written.items() if name not in overridden})
     except ValidationError as error:
-        name, said = str(error.errors()[0]["loc"][0]), error.errors()[0]["msg"]
+        name, message = str(error.errors()[0]["loc"][0]), error.errors()[0]["msg"]
         where = f"COLLEGIUM_{name.upper()}" if name in overridden else f"{name} in {file}"
-        raise SettingsError(f"{where}: {said}") from None
+        raise SettingsError(f"{where}: {message}") from None
     except ValueError as error:
         raise SettingsError(f"{error}: it has to be JSON") from None
     if file is None:
@@ -321,24 +323,24 @@ def _safe_for_root(settings: Settings) -> Settings:
             try:
                 require_root_only(path)
             except UnsafePathError as error:
-                raise SettingsError(f"{named(name)}: {error}") from error
+                raise SettingsError(f"{describe_setting(name)}: {error}") from error
     return settings
 
 
-def named(setting: str) -> str:
+def describe_setting(setting: str) -> str:
     """Where a person changes a setting: in the environment if it is set there, else in the file."""
     variable = f"COLLEGIUM_{setting.upper()}"
     return variable if variable in os.environ else f"{setting} in hub.toml"
 
 
-def _reached(host: str) -> str:
+def _connect_host(host: str) -> str:
     return "127.0.0.1" if host in ("0.0.0.0", "::") else host
 
 
 Value = TypeVar("Value")
 
 
-def _given(value: Value | None, name: str) -> Value:
+def _require_setting(value: Value | None, name: str) -> Value:
     if value is None:
-        raise SettingsError(f"{named(name)} is not set")
+        raise SettingsError(f"{describe_setting(name)} is not set")
     return value

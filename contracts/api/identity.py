@@ -70,12 +70,12 @@ class PasskeyResponse(ResponseModel):
     used_unix_s: int | None
 
 
-class PersonResponse(ResponseModel):
+class UserResponse(ResponseModel):
     """A dashboard user, who signs in by passkey or single sign-on. `seen_unix_s` is the last sign-in."""
 
-    person: int
+    user: int
     name: str
-    way: Literal["passkey", "provider"]
+    sign_in_method: Literal["passkey", "provider"]
     role: Role
     node: str | None
     seen_unix_s: int | None

@@ -23,7 +23,7 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
 from orchestrator.cli.system_users import SystemUser, acting_as, find_service_user
-from orchestrator.common.errors import ArtifactDigestMismatch, NotFound
+from orchestrator.common.errors import DigestMismatchError, NotFoundError
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 
@@ -93,9 +93,9 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
             try:
                 copies.put(digest, _read_as(hub, store, digest))
                 saved.append(digest)
-            except ArtifactDigestMismatch:
+            except DigestMismatchError:
                 damaged.append(digest)
-            except NotFound:
+            except NotFoundError:
                 continue  # garbage-collected meanwhile, so nothing refers to it
         facts = {"database": database.name, "database_sha256": _sha256(database)}
         backup = BackupManifest.model_validate(

@@ -71,7 +71,7 @@ def restore_database(settings: Settings, dump: Path) -> None:
 
 def _drop_tables(settings: Settings) -> None:
     """Drop all tables, including those of a later version that the dump does not contain."""
-    engine, tables = open_engine(settings.database_url, is_patient=True), MetaData()
+    engine, tables = open_engine(settings.database_url, no_timeout=True), MetaData()
     try:
         with acting_as(find_service_user(settings)), engine.begin() as connection:
             tables.reflect(connection)

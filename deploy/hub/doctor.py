@@ -44,7 +44,7 @@ from orchestrator.composition import open_artifacts, open_database
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.identity.tokens import TokenService
-from orchestrator.production_checks import weaknesses
+from orchestrator.production_checks import find_insecure_settings
 from orchestrator.rounds.flower.command import CONNECTION, run_flwr
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
@@ -103,7 +103,7 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
         settings.proxies()
         settings.webhook_key()
         read_relayer_address(settings)
-        problems = list(weaknesses(settings))
+        problems = list(find_insecure_settings(settings))
         for folder in writable_folders(settings):
             if not os.access(folder, os.W_OK, effective_ids=True):
                 problems.append(f"the hub cannot write to {folder}: run `collegium hub init`, or chown it")
@@ -229,7 +229,7 @@ def _check_coordinator(settings: Settings) -> Checks:
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     with acting_as(find_service_user(settings)), closing(open_database(settings)) as database:
         # The worker does the same when it starts.
-        TokenService(database, SystemClock()).keep_coordinator(token)
+        TokenService(database, SystemClock()).renew_coordinator_token(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
         raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
     read = (

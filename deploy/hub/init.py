@@ -19,8 +19,8 @@ from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_
 from deploy.system import lock_setup_folder
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.server import require_no_restore, trust_ca_file
-from orchestrator.production_checks import weaknesses
-from orchestrator.settings import Settings, settings_of
+from orchestrator.production_checks import find_insecure_settings
+from orchestrator.settings import Settings, build_settings
 
 _PROMPTS = {
     "public_url": "The address at which others reach this hub, such as https://hub.example.org",
@@ -49,11 +49,11 @@ def initialise(
         require_known(name, Settings.model_fields, "--set")
     if config.exists():
         values = read_values(config, Settings.model_fields)
-        _require_unchanged(settings_of(values, config), settings_of(values | overrides, config), config)
+        _require_unchanged(build_settings(values, config), build_settings(values | overrides, config), config)
     else:
         overrides = overrides | {name: _prompt_setting(name) for name in _PROMPTS if name not in overrides}
         values = initial_settings(config, overrides)
-    settings = trust_ca_file(settings_of(values, config))
+    settings = trust_ca_file(build_settings(values, config))
     _require_usable(settings, config, is_new=not config.exists())
     if settings.deployment_file.exists():
         if existing is not None and existing != settings.deployment():
@@ -135,7 +135,9 @@ def _require_usable(settings: Settings, config: Path, *, is_new: bool) -> None:
         raise bad_input("rpc_url must begin with https:// or http://", "bad_settings")
     if not settings.database_url.startswith(("sqlite:///", "postgresql")):
         raise bad_input("database_url is neither sqlite:///FILE nor postgresql://…", "bad_settings")
-    if is_new and (problems := weaknesses(settings.model_copy(update={"webhook_key_file": None}))):
+    if is_new and (
+        problems := find_insecure_settings(settings.model_copy(update={"webhook_key_file": None}))
+    ):
         raise bad_input("; ".join(problems), "weak_settings")
     if is_new and not steps.has_own_ca(settings, config):
         if settings.certificate_file == config.parent / CERTIFICATE_FILE:

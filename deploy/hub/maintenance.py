@@ -21,7 +21,7 @@ from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database
-from orchestrator.database.alerts.tables import Notice, notices
+from orchestrator.database.alerts.tables import AlertRecord, load_alerts
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.command import register_node, unregister_node
@@ -122,7 +122,7 @@ class Maintenance:
         home, token_file, nodes = self.settings.flower_home, self.settings.coordinator_token_file, None
         try:
             if token_file is not None:
-                TokenService(AuditedDatabase(self.database, self.clock), self.clock).keep_coordinator(
+                TokenService(AuditedDatabase(self.database, self.clock), self.clock).renew_coordinator_token(
                     token_file
                 )
             nodes = None if home is None else fetch_superlink_nodes(home)
@@ -182,12 +182,12 @@ class Maintenance:
 
     def _set_alert(self, subject: str, message: str | None, cause: Exception | None = None) -> None:
         with self.database.read() as unit:
-            if notices(unit).get(subject) == message:
+            if load_alerts(unit).get(subject) == message:
                 return
         logger.warning("%s%s", message or f"{subject}: all is well again", f" ({cause})" if cause else "")
         with self.database.write() as unit:
-            unit.execute(delete(Notice).filter_by(subject=subject))
-            unit.add_all([Notice(subject, message)] if message else [])
+            unit.execute(delete(AlertRecord).filter_by(subject=subject))
+            unit.add_all([AlertRecord(subject, message)] if message else [])
 
 
 def _is_approved(task: TaskState) -> bool:

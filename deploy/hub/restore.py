@@ -31,21 +31,21 @@ from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError, NotFoundError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.lease.tables import Lease
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.tables import (
     ChallengeKeyRow,
     PasskeyRecord,
-    PersonRecord,
     SessionRecord,
     TokenRecord,
+    UserRecord,
 )
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
-from orchestrator.settings import Settings, settings_of
-from orchestrator.web.access.audit_context import attempt_here
+from orchestrator.settings import Settings, build_settings
+from orchestrator.web.access.audit_context import build_local_context
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 
@@ -70,7 +70,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
     if keys is None and not config.exists():
         raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
     source = config if keys is None or config.exists() else keys / "hub.toml"
-    settings = trust_ca_file(settings_of(read_values(source, Settings.model_fields), config))
+    settings = trust_ca_file(build_settings(read_values(source, Settings.model_fields), config))
     _require_compatible(settings, backup)
     with lock_hub(config):
         yield from steps.write_settings(config, source.read_bytes(), settings)
@@ -117,7 +117,7 @@ def require_stopped(settings: Settings) -> None:
         # After an interrupted restore, the lease is the stale one from the backup.
         has_lease = not (restore_marker(settings).exists() or _is_empty(settings))
         runs = is_port_in_use((settings.host, settings.port)) or (has_lease and is_worker_running(settings))
-    except RecordsUnavailable:
+    except DatabaseUnavailableError:
         runs = False  # the database is unusable; the next step reports why
     if runs:
         message = f"the hub runs: stop it first (a worker that was killed counts for {settings.lease_s} s)"
@@ -150,7 +150,7 @@ def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) ->
             first = next(chunks, b"")
             with acting_as(user):
                 store.put(digest, joined([first], chunks))
-        except (NotFound, ArtifactDigestMismatch):
+        except (NotFoundError, DigestMismatchError):
             message = f"the artifact {digest} in {folder} is missing or damaged: copy it from another backup"
             raise bad_input(message, "damaged_backup") from None
     yield f"{len(backup.artifacts)} artifacts in {settings.artifact_folder}"
@@ -159,8 +159,8 @@ def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) ->
 def _revoke_credentials(settings: Settings) -> list[str]:
     """Delete every credential, because any may have been revoked since the backup; return what to do next."""
     with closing(open_database(settings)) as database, database.write() as unit:
-        query = select(PersonRecord).filter_by(way="passkey").order_by(PersonRecord.id)
-        users = [f"{person.name} ({person.role})" for person in unit.scalars(query)]
+        query = select(UserRecord).filter_by(way="passkey").order_by(UserRecord.id)
+        users = [f"{user.name} ({user.role})" for user in unit.scalars(query)]
         # Only the host: the path of a webhook's URL often holds the receiver's secret.
         receivers = [str(urlsplit(url).hostname) for url in unit.scalars(select(Subscription.url))]
         # The challenge key goes too: the record of which signed challenges were used is lost.
@@ -170,7 +170,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     report = ["all tokens, sessions, sign-in links, passkeys, open invites and webhooks are revoked"]
     if users:
         report += [
-            f"these people need a new passkey, unless they have left since the backup: {', '.join(users)}",
+            f"these users need a new passkey, unless they have left since the backup: {', '.join(users)}",
             "let an admin back in with `collegium dashboard-link --user NAME`; under Settings, People, "
             "that admin removes who has left and creates a link for everybody else",
         ]
@@ -209,7 +209,7 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
             if epoch is not None and last is not None and last.number < epoch.last:
                 gap = Gap(last.number + 1, epoch.last)
                 last = last.model_copy(update={"number": gap.last})
-            entry = attempt_here(RESTORE).entry("done", now_unix_s)
+            entry = build_local_context(RESTORE).entry("done", now_unix_s)
             facts = {"reason": gap and gap.reason, "body_digest": f"0x{backup.database_sha256}"}
             unit.add(AuditRowRow(**AuditRow.after(last, entry.model_copy(update=facts)).model_dump()))
     return gap

@@ -30,9 +30,9 @@ from orchestrator.identity.revocation import revoke
 from orchestrator.identity.tables import TokenRecord, remove_expired
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
-from orchestrator.migrations.revision import revision_of
+from orchestrator.migrations.revision import read_revision
 from orchestrator.settings import Settings
-from orchestrator.web.access.audit_context import attempt_here, attempting
+from orchestrator.web.access.audit_context import audit_as, build_local_context
 
 Progress = Iterator[str]
 """Yields a description of each thing that a step creates, as soon as it exists."""
@@ -130,14 +130,14 @@ def read_schema_revision(settings: Settings) -> str | None:
         engine = open_engine(settings.database_url)
         try:
             with engine.connect() as connection:
-                return revision_of(connection)
+                return read_revision(connection)
         finally:
             engine.dispose()
 
 
 def migrate_database(settings: Settings) -> str:
     """Migrate the database to this version's schema, record that in the audit log, and return the revision."""
-    entry = attempt_here("migrate").entry("done", SystemClock().now_unix_s())
+    entry = build_local_context("migrate").entry("done", SystemClock().now_unix_s())
     with acting_as(find_service_user(settings)):
         return migrate(settings.database_url, entry)
 
@@ -161,7 +161,7 @@ def ensure_tokens(settings: Settings) -> Progress:
         tokens = TokenService(database, clock)
         for role in ("admin", "auditor"):
             if not (file := settings.token_folder / role).exists():
-                with attempting(attempt_here("first_token")):
+                with audit_as(build_local_context("first_token")):
                     with database.write() as unit:
                         # Replacing an expired token is no revocation: what was created with it stays.
                         remove_expired(unit, TokenRecord, clock.now_unix_s())
@@ -171,7 +171,7 @@ def ensure_tokens(settings: Settings) -> Progress:
                     install_file(file, f"{tokens.issue(role, f'first {role}')}\n".encode(), PRIVATE_MODE)
                 yield f"the {role}'s token: {file}"
         is_new = not coordinator.exists()
-        tokens.keep_coordinator(coordinator)
+        tokens.renew_coordinator_token(coordinator)
         if is_new:
             yield f"the coordinator's token: {coordinator}"
 

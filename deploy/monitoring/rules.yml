@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: Two RPC endpoints contradict one another on a block that is final
       - alert: CollegiumEndpointFaulty
-        expr: collegium_rpc_endpoint_sound == 0
+        expr: collegium_rpc_endpoint_healthy == 0
         for: 5m
         labels: {severity: warning}
         annotations:

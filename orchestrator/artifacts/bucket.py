@@ -37,7 +37,7 @@ from orchestrator.artifacts.ports import (
     WrongPieceLength,
 )
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import ArtifactDigestMismatch, NotFound, Unavailable
+from orchestrator.common.errors import DigestMismatchError, NotFoundError, UnavailableError
 
 MAX_BYTES = 5 << 30
 """What S3 takes in one request."""
@@ -104,7 +104,7 @@ class BucketArtifactStore(ArtifactStore):
         receiving.require_offset(piece.begins_at, offset_bytes)
         try:
             progress = self._add(digest, piece, chunks, before, key, offset_bytes)
-        except (WrongPieceLength, ArtifactDigestMismatch, StorageFull):
+        except (WrongPieceLength, DigestMismatchError, StorageFull):
             self._delete(prefix)
             raise
         if progress.is_complete:
@@ -133,13 +133,13 @@ class BucketArtifactStore(ArtifactStore):
 
     def size_bytes(self, digest: str) -> int:
         """The artifact's size. Raises NotFound."""
-        with suppress(NotFound, ArtifactDigestMismatch):
+        with suppress(NotFoundError, DigestMismatchError):
             return int(
                 self._ask("head_object", Key=f"stored/{receiving.require_name(digest)}")["ContentLength"]
             )
         # An answer without a body does not tell a missing bucket from a missing artifact.
         self._ask("list_objects_v2", MaxKeys=1)
-        raise NotFound(f"artifact {digest[:80]} is not stored")
+        raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
         """The bytes in order, from ``start`` to ``stop``. Raises NotFound, before the first chunk."""
@@ -159,7 +159,7 @@ class BucketArtifactStore(ArtifactStore):
 
     def remove_untouched(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
-        with suppress(NotFound):
+        with suppress(NotFoundError):
             # Set aside first: who puts it from now on stores it anew, who did before is seen by the time.
             self._move(f"stored/{digest}", f"removed/{digest}")
             if any(at >= unix_s for at in self._times_unix_s(f"wanted/{digest}").values()):
@@ -240,13 +240,13 @@ class BucketArtifactStore(ArtifactStore):
         try:
             yield
         except CaBundleError as error:
-            raise Unavailable(str(error)) from error
+            raise UnavailableError(str(error)) from error
         except (ClientError, BotoCoreError) as error:
             # By its code alone: the server's words may repeat the key's name.
             code = error.response["Error"]["Code"] if isinstance(error, ClientError) else type(error).__name__
             if code in ("404", "NoSuchKey"):
-                raise NotFound(f"{self._name} does not hold it") from None
+                raise NotFoundError(f"{self._name} does not hold it") from None
             if "Quota" in code or "Full" in code:
                 raise StorageFull(f"{self._name} is full; nothing was stored") from None
             remedy = _REMEDIES.get(code, "look at the server, its address and its certificate")
-            raise Unavailable(f"{self._name} does not work ({code}); {remedy}") from None
+            raise UnavailableError(f"{self._name} does not work ({code}); {remedy}") from None

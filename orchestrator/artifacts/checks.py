@@ -6,7 +6,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.common.errors import NotFound, UnprocessableError
+from orchestrator.common.errors import NotFoundError, UnprocessableError
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
@@ -40,7 +40,7 @@ def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     """
     try:
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
-    except NotFound as error:
+    except NotFoundError as error:
         raise UnprocessableError(
             f"the task's spec {spec_digest} is not stored; upload it first", code="artifact_missing"
         ) from error
@@ -63,7 +63,7 @@ def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: s
     try:
         with closing(artifacts.chunks(digest)) as chunks:
             manifest.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
-    except NotFound as error:
+    except NotFoundError as error:
         raise UnprocessableError(
             f"the adapter {digest} is not stored; upload it first", code="artifact_missing"
         ) from error

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Generator
 
 from contracts.api.identity import Role
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.web.access.principal import Principal
 
 MAX_OF_ONE: dict[Role, int] = {"admin": 512, "coordinator": 512, "operator": 32, "auditor": 32}
@@ -29,7 +29,7 @@ class Downloads:
         account, most = principal.account, MAX_OF_ONE[principal.role]
         with self._lock:
             if self._of_one[account] >= most:
-                raise TooManyRequests(f"you read {most} artifacts already; wait for one", _LATER_S)
+                raise TooManyRequestsError(f"you read {most} artifacts already; wait for one", _LATER_S)
             self._of_one[account] += 1
         try:
             yield b""

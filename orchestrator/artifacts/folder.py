@@ -25,7 +25,7 @@ from orchestrator.artifacts.ports import (
 )
 from orchestrator.artifacts.receiving import disk_errors
 from orchestrator.artifacts.space import Space, file_sizes
-from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound
+from orchestrator.common.errors import ConflictError, DigestMismatchError, NotFoundError
 
 _SUB_FOLDERS = "[0-9a-f][0-9a-f]"
 _PARTS = "incoming"
@@ -78,16 +78,16 @@ class FolderArtifactStore(ArtifactStore):
                 file.seek(0)
                 receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
                 is_new = self._publish(part, path)
-            except (WrongPieceLength, ArtifactDigestMismatch, StorageFull):
+            except (WrongPieceLength, DigestMismatchError, StorageFull):
                 part.unlink(missing_ok=True)
                 raise
         return UploadProgress(piece.total_bytes, is_complete=True, is_new=is_new)
 
     def size_bytes(self, digest: str) -> int:
         """The artifact's size. Raises NotFound."""
-        with suppress(FileNotFoundError, ArtifactDigestMismatch):
+        with suppress(FileNotFoundError, DigestMismatchError):
             return self._path(digest).stat().st_size
-        raise NotFound(f"artifact {digest[:80]} is not stored")
+        raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
         """The bytes in order, from ``start`` to ``stop``. Raises NotFound, before the first chunk."""
@@ -153,7 +153,7 @@ class FolderArtifactStore(ArtifactStore):
             except OSError:
                 is_current = False
             if not is_current:
-                raise Conflict(
+                raise ConflictError(
                     "another piece of this upload is on its way; ask again when it is done",
                     code="upload_under_way",
                 )

@@ -15,11 +15,11 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
 from orchestrator.chain.projection.lookups import require_round, require_task
-from orchestrator.common.errors import Conflict, NotAllowed, TooLarge
+from orchestrator.common.errors import ConflictError, NotAllowedError, TooLargeError
 from orchestrator.database import Database
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord
-from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.web.access.principal import GRANT, Principal
 
 OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
@@ -51,14 +51,18 @@ class Grants:
         with self.database.read() as unit:
             state, terms = require_round(unit, task, round_number), require_task(unit, task).terms
         if state.phase.closed:
-            raise Conflict(f"round {round_number} of task {task} is closed", code="wrong_phase")
+            raise ConflictError(f"round {round_number} of task {task} is closed", code="wrong_phase")
         if node not in state.drawn:
-            raise NotAllowed(f"{node} is not drawn in round {round_number} of task {task}", code="not_drawn")
+            raise NotAllowedError(
+                f"{node} is not drawn in round {round_number} of task {task}", code="not_drawn"
+            )
         max_bytes = 0
         if node in state.proposers:
             adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
             max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
-        order = TokenOrder(name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=LASTS_S)
+        order = TokenCreateRequest(
+            name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=LASTS_S
+        )
         with self.database.write() as unit:
             files = []
             if (last := unit.get(Grant, (task, node))) is not None:
@@ -79,10 +83,14 @@ class Grants:
         with self.database.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
             if principal.name != GRANT or grant is None or not grant.max_bytes:
-                raise NotAllowed("a node stores files only with the grant of a proposer", code="no_grant")
+                raise NotAllowedError(
+                    "a node stores files only with the grant of a proposer", code="no_grant"
+                )
             if size_bytes is None or size_bytes > grant.max_bytes:
-                raise TooLarge(f"a file of this round says its length, {grant.max_bytes} bytes at most")
+                raise TooLargeError(f"a file of this round says its length, {grant.max_bytes} bytes at most")
             if (file := logged_digest(digest)) not in grant.files:
                 if len(grant.files) >= MAX_FILES:
-                    raise NotAllowed(f"a proposer stores {MAX_FILES} files in a round", code="grant_used")
+                    raise NotAllowedError(
+                        f"a proposer stores {MAX_FILES} files in a round", code="grant_used"
+                    )
                 grant.files = [*grant.files, file]

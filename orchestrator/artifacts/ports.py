@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Protocol
 
-from orchestrator.common.errors import OrchestratorError, TooLarge, UnprocessableError
+from orchestrator.common.errors import OrchestratorError, TooLargeError, UnprocessableError
 
 
 class StorageFull(OrchestratorError):
@@ -61,7 +61,7 @@ class ArtifactStore(Protocol):
         ``length_bytes`` says how many will come, where that is known.
 
         Raises:
-            ArtifactDigestMismatch: the bytes have another digest, or the name is none; nothing is stored.
+            DigestMismatchError: the bytes have another digest, or the name is none; nothing is stored.
             TooLarge: more bytes than the limit; nothing is stored.
             StorageFull: there is no room for them; nothing is stored.
         """
@@ -77,7 +77,7 @@ class ArtifactStore(Protocol):
             Conflict: the piece does not begin where the upload stands, another is on its way, or the
                 uploader has begun too many uploads; nothing is added.
             WrongPieceLength: more bytes than the piece said; what was sent so far is forgotten.
-            ArtifactDigestMismatch, TooLarge, StorageFull: as ``put``; what was sent so far is
+            DigestMismatchError, TooLarge, StorageFull: as ``put``; what was sent so far is
                 forgotten.
         """
 
@@ -94,7 +94,9 @@ class ArtifactStore(Protocol):
     def read(self, digest: str, limit_bytes: int) -> bytes:
         """The whole artifact. Raises NotFound, or TooLarge when it is larger than the limit."""
         if (size_bytes := self.size_bytes(digest)) > limit_bytes:
-            raise TooLarge(f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected")
+            raise TooLargeError(
+                f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected"
+            )
         return b"".join(self.chunks(digest))
 
     def usage(self) -> StoreUsage:

@@ -10,7 +10,7 @@ from io import FileIO
 from contracts.digests import is_digest
 from orchestrator.artifacts.ports import StorageFull, WrongPieceLength
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, TooLarge, Unavailable
+from orchestrator.common.errors import ConflictError, DigestMismatchError, TooLargeError, UnavailableError
 
 CHUNK_BYTES = 1 << 20
 MAX_PARTS = 32
@@ -52,7 +52,7 @@ def receive(
 def require_size(size_bytes: int, space: Space) -> None:
     """Raises TooLarge where no artifact may have so many bytes."""
     if size_bytes > space.limit_bytes:
-        raise TooLarge(f"an artifact has at most {space.limit_bytes} bytes")
+        raise TooLargeError(f"an artifact has at most {space.limit_bytes} bytes")
 
 
 def require_room(more_bytes: int, space: Space) -> None:
@@ -62,28 +62,30 @@ def require_room(more_bytes: int, space: Space) -> None:
 
 
 def require_name(digest: str) -> str:
-    """The digest. Raises ArtifactDigestMismatch where it is none."""
+    """The digest. Raises DigestMismatchError where it is none."""
     if not is_digest(digest):
-        raise ArtifactDigestMismatch(f"{digest[:80]!r} is not a digest: 0x and 64 lower-case hex digits")
+        raise DigestMismatchError(f"{digest[:80]!r} is not a digest: 0x and 64 lower-case hex digits")
     return digest
 
 
 def require_digest(sha256: "hashlib._Hash", digest: str) -> None:
-    """Raises ArtifactDigestMismatch."""
+    """Raises DigestMismatchError."""
     if "0x" + sha256.hexdigest() != digest:
-        raise ArtifactDigestMismatch(f"the bytes have the SHA-256 0x{sha256.hexdigest()}, not {digest}")
+        raise DigestMismatchError(f"the bytes have the SHA-256 0x{sha256.hexdigest()}, not {digest}")
 
 
 def require_offset(begins_at: int | None, offset_bytes: int) -> None:
     """Raises Conflict for a piece that does not begin where its upload stands."""
     if begins_at not in (None, offset_bytes):
-        raise Conflict(f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset")
+        raise ConflictError(
+            f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset"
+        )
 
 
 def require_few_uploads(others: int) -> None:
     """Raises Conflict for an uploader who has so many other uploads that are unfinished."""
     if others >= MAX_PARTS:
-        raise Conflict(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
+        raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 
 
 @contextmanager
@@ -94,7 +96,7 @@ def disk_errors() -> Iterator[None]:
     except OSError as error:
         if error.errno in _FULL:
             raise StorageFull("the artifact store's disk is full; nothing was stored") from error
-        raise Unavailable(f"the artifact store does not work: {error.strerror}") from error
+        raise UnavailableError(f"the artifact store does not work: {error.strerror}") from error
 
 
 def _write_whole(file: FileIO, chunk: bytes) -> None:

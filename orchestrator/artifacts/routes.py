@@ -12,16 +12,16 @@ from orchestrator.artifacts.ports import UploadProgress
 from orchestrator.artifacts.ranges import asked_span, content_length, sent_piece
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
-from orchestrator.web.authorization import Caller, StreamedFirst
+from orchestrator.web.authorization import Caller, StreamingRoute
 from orchestrator.web.closing_stream import ClosingStream
-from orchestrator.web.preconditions import entity_tag, is_known
+from orchestrator.web.preconditions import entity_tag, matches_if_none_match
 from orchestrator.web.problems import problem_response
 from orchestrator.web.services import ServicesOfApp
 
 PREFIX = "/v1/artifacts"
 OFFSET_HEADER = "Upload-Offset"
 _MEDIA_TYPE = "application/octet-stream"
-router = APIRouter(prefix=PREFIX, tags=["artifacts"], route_class=StreamedFirst)
+router = APIRouter(prefix=PREFIX, tags=["artifacts"], route_class=StreamingRoute)
 
 _CONTENT = {_MEDIA_TYPE: {"schema": {"type": "string", "format": "binary"}}}
 _BYTES: dict[int | str, dict[str, Any]] = {200: {"content": _CONTENT}}
@@ -113,7 +113,11 @@ def get_artifact(
     downloads: Downloads = request.app.state.downloads
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     headers, store = _headers(digest, size_bytes), services[ArtifactService].store
-    span = None if is_known(request, headers["ETag"]) else asked_span(request, headers["ETag"], size_bytes)
+    span = (
+        None
+        if matches_if_none_match(request, headers["ETag"])
+        else asked_span(request, headers["ETag"], size_bytes)
+    )
     if span is None:
         return ClosingStream(downloads.counted(principal, store.chunks(digest)), headers, _MEDIA_TYPE)
     if span.start == span.stop:

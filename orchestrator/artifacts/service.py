@@ -10,7 +10,7 @@ from orchestrator.audit.service import logged_digest
 from orchestrator.audit.usage import UsageRepository, require_changes_within, require_within
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotAllowed
+from orchestrator.common.errors import NotAllowedError
 from orchestrator.database import Database
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
@@ -90,7 +90,7 @@ class ArtifactService:
                 is_public = unit[ProjectionRepository].references_digest(digest)
             if not is_public:
                 # Said for unknown digests too: what is stored is nobody's business before it is public.
-                raise NotAllowed(
+                raise NotAllowedError(
                     "this artifact is not public: the chain does not name it", code="not_public_yet"
                 )
         return self.store.size_bytes(digest)

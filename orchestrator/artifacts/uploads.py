@@ -13,7 +13,7 @@ import anyio.to_thread
 from fastapi import Request
 from starlette.requests import ClientDisconnect
 
-from orchestrator.common.errors import TooManyRequests, TooSlow, Unavailable
+from orchestrator.common.errors import RequestTimeoutError, TooManyRequestsError, UnavailableError
 from orchestrator.web.access.principal import Principal
 
 PIECE_BYTES = 1 << 16
@@ -50,9 +50,9 @@ class Uploads:
         """
         shares = principal.node is None
         if self._of_one[principal.account] >= (most := MAX_OF_ONE if shares else MAX_OF_A_NODE):
-            raise TooManyRequests(f"you send {most} artifacts already; wait for one", _LATER_S)
+            raise TooManyRequestsError(f"you send {most} artifacts already; wait for one", _LATER_S)
         if shares and self._shared >= self._most:
-            raise Unavailable("too many uploads are under way already; try again later")
+            raise UnavailableError("too many uploads are under way already; try again later")
         self._of_one[principal.account] += 1
         self._shared += shares
         try:
@@ -85,7 +85,7 @@ class _Body:
         try:
             while len(chunk) < CHUNK_BYTES and await self._read_piece(chunk):
                 pass
-        except (TooSlow, ClientDisconnect) as error:
+        except (RequestTimeoutError, ClientDisconnect) as error:
             if not chunk:
                 raise
             self._failure = error
@@ -103,5 +103,5 @@ class _Body:
                     chunk += received
         except TimeoutError as error:
             message = f"{PIECE_BYTES} bytes of the body did not come within {self._piece_deadline_s:.0f} s"
-            raise TooSlow(message) from error
+            raise RequestTimeoutError(message) from error
         return True

@@ -19,11 +19,11 @@ from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.common.correlation import correlation_id
-from orchestrator.web.access.addresses import network_of
-from orchestrator.web.access.audit_context import Attempt, Deed, attempting
-from orchestrator.web.authorization import operation_of
+from orchestrator.web.access.addresses import normalize_address
+from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
+from orchestrator.web.authorization import get_operation_id
 from orchestrator.web.body_limits import BODY_LIMIT_BYTES
-from orchestrator.web.queueing import has_waited_in_vain
+from orchestrator.web.queueing import disconnected_while_queued
 
 _READING = ("GET", "HEAD", "OPTIONS")
 _SIGN_IN_PREFIX = "/login"
@@ -53,7 +53,7 @@ class AuditMiddleware:
                 await self._record(request, message["status"])
             await send(message)
 
-        with attempting(request.attempt):
+        with audit_as(request.attempt):
             await self._app(scope, request.receive, send_and_record)
 
     async def _record(self, request: "_Request", status: int) -> None:
@@ -69,7 +69,7 @@ class _Request:
     """What the log wants to know of a request; the router fills the scope in while the request is handled."""
 
     def __init__(self, scope: Scope, receive: Receive, keeps_body: bool) -> None:
-        self.attempt = Attempt(self.deed, account=_network(scope))
+        self.attempt = AuditContext(self.action, account=_network(scope))
         self._scope = scope
         self._receive = receive
         self._may_change = scope["method"] not in _READING
@@ -89,7 +89,7 @@ class _Request:
         """Whether an answer with that status is a refusal to be recorded."""
         if not HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
             return False
-        if has_waited_in_vain(self._scope):
+        if disconnected_while_queued(self._scope):
             return False
         if status == HTTPStatus.METHOD_NOT_ALLOWED:
             return False  # no operation of ours, although the router names the path's
@@ -101,13 +101,13 @@ class _Request:
             return True
         return self._may_change and ("route" in self._scope or status in _LIMITS)
 
-    def deed(self) -> Deed:
+    def action(self) -> AuditAction:
         """What is asked for."""
         path: Mapping[str, Any] = self._scope.get("path_params", {})
         # What a stranger sent is not parsed.
-        said = {} if self.attempt.is_by_stranger else self._said()
-        return Deed(
-            operation_of(self._scope),
+        said = {} if self.attempt.is_anonymous else self._said()
+        return AuditAction(
+            get_operation_id(self._scope),
             correlation_id() or "none",
             body_digest=self._body_digest(),
             task=_number(path.get("task", said.get("task"))),
@@ -142,7 +142,7 @@ class _Request:
 
 def _network(scope: Scope) -> str:
     client = scope.get("client")
-    return network_of(client[0]) if client else "unknown"
+    return normalize_address(client[0]) if client else "unknown"
 
 
 def _number(value: object) -> int | None:

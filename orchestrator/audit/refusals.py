@@ -65,7 +65,7 @@ class RefusalLog:
         refusals are not told apart by task, round and node.
 
         Raises:
-            RecordsUnavailable: it and those that waited are not recorded.
+            DatabaseUnavailableError: it and those that waited are not recorded.
         """
         shared = without_subject(entry) if account is None else entry
         account = account or entry.principal
@@ -83,7 +83,7 @@ class RefusalLog:
         self.flush()
 
     def flush(self) -> None:
-        """Write what waits. Raises RecordsUnavailable."""
+        """Write what waits. Raises DatabaseUnavailableError."""
         with self._lock:
             due = [each for each in self._waiting.values() if each.count]
             now_s = self.monotonic_s()

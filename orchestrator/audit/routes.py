@@ -14,21 +14,21 @@ from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import page_of_log
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.bodies import WithoutNull
+from orchestrator.web.bodies import NoNullBytes
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=AuthenticatedRoute)
 
 Text = Annotated[
-    Annotated[str, WithoutNull] | None,
+    Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="only rows with this"),
 ]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
 Node = Annotated[Address | None, Query(description="only rows about this node")]
 Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="unix seconds; until is the first left out")]
 Words = Annotated[
-    Annotated[str, WithoutNull] | None,
+    Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
 ]
 Order = Annotated[Literal["oldest", "newest"], Query(description="which rows come first")]
@@ -57,7 +57,7 @@ def list_audit_rows(
     )
     listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
     with services.database.read() as unit:
-        return listing.answer(page_of_log(unit, paging.after(listing), paging.limit, wanted))
+        return listing.to_response(page_of_log(unit, paging.after(listing), paging.limit, wanted))
 
 
 @router.get("/state")

@@ -15,8 +15,8 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.web.access.audit_context import Attempt, current_attempt
-from orchestrator.web.access.permissions import NEVER_REFUSED
+from orchestrator.web.access.audit_context import AuditContext, current_audit_context
+from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 
 logger = logging.getLogger(__name__)
 
@@ -29,13 +29,13 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
 
     A unit that several requests share calls it after each, in that request's context.
     """
-    attempt = current_attempt.get()
+    attempt = current_audit_context.get()
     if attempt is not None and unit.take_changes():
         entry = attempt.entry("done", now_unix_s)
         if attempt.role in MAX_CHANGES:
             usage = unit[UsageRepository].today(attempt.account, now_unix_s)
             usage.changes += 1
-            if entry.operation not in NEVER_REFUSED:
+            if entry.operation not in REVOCATION_OPERATIONS:
                 require_changes_within(usage.changes, attempt.role, now_unix_s)
         unit[AuditRepository].append(entry)
 
@@ -68,14 +68,14 @@ class AuditService:
     clock: Clock
     refusals: RefusalLog
 
-    def refuse(self, attempt: Attempt) -> None:
+    def refuse(self, attempt: AuditContext) -> None:
         """Record a refusal; the caller is refused all the same when the log cannot be written.
 
         What a stranger says that a request is about would make every refusal another kind.
         """
         entry = attempt.entry("refused", self.clock.now_unix_s())
         try:
-            self.refusals.record(entry, None if attempt.is_by_stranger else attempt.account)
+            self.refusals.record(entry, None if attempt.is_anonymous else attempt.account)
         except OrchestratorError as error:
             logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
 
@@ -100,7 +100,7 @@ def page_of_log(unit: UnitOfWork, after: Key | None, limit: int, wanted: AuditFi
         until = min(begin + MAX_SEARCHED, MAX_SAFE_INTEGER)
         rest = (until,) if last > until else None
     found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
-    page = Page.of(found, limit, lambda row: (row.number,))
+    page = Page.from_rows(found, limit, lambda row: (row.number,))
     return Page(page.items, page.next_key or rest)
 
 

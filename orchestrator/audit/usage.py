@@ -10,7 +10,7 @@ from sqlalchemy.orm import Session
 
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.database import Repository
 
 MAX_CHANGES: Mapping[str, int] = {
@@ -43,7 +43,7 @@ def require_within(used: int, most: int | None, what: str, now_unix_s: int) -> N
     """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequests."""
     if most is not None and used > most:
         message = f"you may {what.format(f'{most:,}')} in a day"
-        raise TooManyRequests(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")
+        raise TooManyRequestsError(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")
 
 
 def require_changes_within(changes: int, role: str, now_unix_s: int) -> None:

@@ -10,7 +10,7 @@ from typing import Protocol
 from contracts.digests import format_digest
 from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import Domain
-from orchestrator.common.errors import BadSignature
+from orchestrator.common.errors import BadSignatureError
 
 
 @dataclass(frozen=True)
@@ -22,7 +22,7 @@ class SignatureClaim:
     signature: str
 
 
-class UnprovenSignatureError(BadSignature):
+class UnprovenSignatureError(BadSignatureError):
     """The signature is not by the account's key; the account may be a contract that accepts it."""
 
     def __init__(self, message: str, claim: SignatureClaim) -> None:

@@ -13,8 +13,8 @@ from typing import TypeVar
 
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
-from orchestrator.common.errors import BadSignature, Unavailable
-from orchestrator.web.access.audit_context import asker
+from orchestrator.common.errors import BadSignatureError, UnavailableError
+from orchestrator.web.access.audit_context import get_quota_account
 from orchestrator.web.access.throttle import Throttle
 
 MAX_CONCURRENT_CHECKS = 4
@@ -49,7 +49,9 @@ class SignatureService:
             if self.contracts is None:
                 raise
             if not self.is_valid(unproven.claim):
-                raise BadSignature(f"{unproven}, and no contract at that account accepts it") from unproven
+                raise BadSignatureError(
+                    f"{unproven}, and no contract at that account accepts it"
+                ) from unproven
             accepted = unproven.claim
         return attempt(accepted)
 
@@ -61,22 +63,24 @@ class SignatureService:
         """
         if self.contracts is None:
             return False
-        account, is_known = asker()
+        account, is_known = get_quota_account()
         address = account
         if not is_known:
             account = f"{address} for {claim.account}"
             is_known = account in self._trusted
-        self.throttle.contract_signature(account, strangers_address=None if is_known else address)
+        self.throttle.check_contract_signature(account, anonymous_address=None if is_known else address)
         slots = self._slots if is_known else self._unauthenticated_slots
         if not slots.acquire(blocking=False):
-            raise Unavailable("too many signatures of contracts are being checked; try again in a moment")
+            raise UnavailableError(
+                "too many signatures of contracts are being checked; try again in a moment"
+            )
         try:
             has_signed = self.contracts.have_signed(claim)
             if has_signed and not is_known:
                 self._trust(account)
             return has_signed
         except ChainError as error:
-            raise Unavailable(
+            raise UnavailableError(
                 "the signature is not by the account's key, and the chain cannot be asked whether the "
                 "account is a contract that accepts it; try again in a moment"
             ) from error

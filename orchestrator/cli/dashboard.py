@@ -42,10 +42,10 @@ def dashboard_link(
 def _create_ticket(user: str, is_new_admin: bool) -> "TicketResponse":
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
-    from orchestrator.common.errors import Conflict, NotFound
+    from orchestrator.common.errors import ConflictError, NotFoundError
     from orchestrator.composition import open_database
-    from orchestrator.identity.users import PeopleService
-    from orchestrator.web.access.audit_context import attempt_here, attempting
+    from orchestrator.identity.users import UserService
+    from orchestrator.web.access.audit_context import audit_as, build_local_context
 
     settings, clock = load_hub_settings(), SystemClock()
     name = "".join(filter(str.isprintable, user))[:80]
@@ -53,9 +53,9 @@ def _create_ticket(user: str, is_new_admin: bool) -> "TicketResponse":
         with (
             as_hub_user(settings),
             closing(open_database(settings)) as database,
-            attempting(attempt_here("dashboard_link")),
+            audit_as(build_local_context("dashboard_link")),
         ):
-            people = PeopleService(AuditedDatabase(database, clock), clock)
-            return people.link_from_here(name, is_new_admin=is_new_admin)
-    except (NotFound, Conflict) as error:
+            users = UserService(AuditedDatabase(database, clock), clock)
+            return users.create_local_link(name, is_new_admin=is_new_admin)
+    except (NotFoundError, ConflictError) as error:
         raise bad_input(str(error), error.code) from error

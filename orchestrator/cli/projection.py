@@ -62,8 +62,8 @@ def rebuild(
     from collegium.system.privileges import require_root_only
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
-    from orchestrator.database.lease.service import LeaseLost, WorkerLease
-    from orchestrator.web.access.audit_context import attempt_here, attempting
+    from orchestrator.database.lease.service import LeaseLostError, WorkerLease
+    from orchestrator.web.access.audit_context import audit_as, build_local_context
 
     replica_file = scratch / _replica_name(settings)
     if settings.user is None:
@@ -72,9 +72,9 @@ def rebuild(
         clock, database = SystemClock(), repair.database
         lease = WorkerLease(database, clock, _LEASE_HOLDER, max(settings.lease_s, _MAX_SWAP_S))
         try:
-            with attempting(attempt_here("rebuild_projection")):
+            with audit_as(build_local_context("rebuild_projection")):
                 last = repair.rebuild(AuditedDatabase(database, clock), lease)
-        except LeaseLost as error:
+        except LeaseLostError as error:
             message = f"{error}; nothing was changed, run the command again"
             raise CommandError(message, code=error.code, exit_code=ExitCode.REFUSED) from error
     with as_hub_user(settings):

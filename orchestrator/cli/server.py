@@ -144,10 +144,10 @@ def audit_local_operation(settings: "Settings", operation: str) -> None:
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
-    from orchestrator.web.access.audit_context import attempt_here
+    from orchestrator.web.access.audit_context import build_local_context
 
     with closing(open_database(settings)) as database, database.write() as unit:
-        unit[AuditRepository].append(attempt_here(operation).entry("done", SystemClock().now_unix_s()))
+        unit[AuditRepository].append(build_local_context(operation).entry("done", SystemClock().now_unix_s()))
 
 
 Result = TypeVar("Result")
@@ -165,9 +165,9 @@ HubSettings = Annotated["Settings", load_hub_settings]
 
 def require_hardened_settings(settings: "Settings") -> None:
     """Raise `CommandError` if any setting is too insecure for production."""
-    from orchestrator.production_checks import weaknesses
+    from orchestrator.production_checks import find_insecure_settings
 
-    if found := weaknesses(settings):
+    if found := find_insecure_settings(settings):
         raise bad_input("; ".join(found) + " (allowed only in `development` mode)", "weak_settings")
 
 
@@ -191,16 +191,16 @@ def translate_database_errors() -> Iterator[None]:
     """Re-raise database errors in the block as `CommandError`."""
     from sqlalchemy.exc import ArgumentError, DBAPIError, SQLAlchemyError
 
-    from orchestrator.common.errors import RecordsUnavailable
-    from orchestrator.migrations.revision import UnknownSchema
+    from orchestrator.common.errors import DatabaseUnavailableError
+    from orchestrator.migrations.revision import UnknownSchemaError
 
     try:
         yield
-    except UnknownSchema as error:
+    except UnknownSchemaError as error:
         raise bad_input(str(error), "unknown_schema") from error
     except ArgumentError as error:
         raise bad_input("database_url must be sqlite:///FILE or postgresql://…", "bad_settings") from error
-    except (SQLAlchemyError, RecordsUnavailable) as error:
+    except (SQLAlchemyError, DatabaseUnavailableError) as error:
         cause = error if isinstance(error, DBAPIError) else error.__cause__
         reason = str(cause.orig if isinstance(cause, DBAPIError) else error).strip().partition("\n")[0]
         raise CommandError(

@@ -9,90 +9,90 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 
-LONGEST_WAIT_S = 60.0
+TIMEOUT_S = 60.0
 """Work that several share ends by itself: units of work have deadlines of their own, shorter than this."""
 
-Asked = TypeVar("Asked")
-Answer = TypeVar("Answer")
+Item = TypeVar("Item")
+Result = TypeVar("Result")
 
 
-class _Place(Generic[Asked, Answer]):
+class _Waiter(Generic[Item, Result]):
     """A thread that waits, for its answer or for its turn to work."""
 
-    def __init__(self, asked: Asked) -> None:
-        self.asked = asked
-        self.wakes = threading.Event()
-        self.answers: list[Answer | Exception] = []
+    def __init__(self, item: Item) -> None:
+        self.item = item
+        self.ready = threading.Event()
+        self.results: list[Result | Exception] = []
         """One, when the work is done."""
 
 
-class Batcher(Generic[Asked, Answer]):
+class Batcher(Generic[Item, Result]):
     """``work`` takes what was asked and gives as many answers, in order; an error among them is raised to
     whoever asked for that one. It may be called again with a part of what it failed for, so an error that
     it raises must leave nothing done.
     """
 
     def __init__(
-        self, work: Callable[[Sequence[Asked]], Sequence[Answer | Exception]], max_at_a_time: int
+        self, work: Callable[[Sequence[Item]], Sequence[Result | Exception]], max_batch_size: int
     ) -> None:
         self._work = work
-        self._most = max_at_a_time
+        self._limit = max_batch_size
         self._lock = threading.Lock()
-        self._waiting: deque[_Place[Asked, Answer]] = deque()
-        self._is_at_work = False
+        self._waiting: deque[_Waiter[Item, Result]] = deque()
+        self._has_leader = False
 
-    def ask(self, asked: Asked) -> Answer:
-        """The answer. Raises what the work raises or answers, and RecordsUnavailable after a minute."""
-        place: _Place[Asked, Answer] = _Place(asked)
+    def submit(self, item: Item) -> Result:
+        """The answer. Raises what the work raises or answers, and DatabaseUnavailableError after a minute."""
+        waiter: _Waiter[Item, Result] = _Waiter(item)
         with self._lock:
-            self._waiting.append(place)
-            works, self._is_at_work = not self._is_at_work, True
-        if not works and not place.wakes.wait(LONGEST_WAIT_S):
-            self._leave(place)
-        if not place.answers:
-            self._work_for_all()
-        (answer,) = place.answers
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+            self._waiting.append(waiter)
+            is_leader, self._has_leader = not self._has_leader, True
+        if not is_leader and not waiter.ready.wait(TIMEOUT_S):
+            self._leave(waiter)
+        if not waiter.results:
+            self._run_batch()
+        (result,) = waiter.results
+        if isinstance(result, Exception):
+            raise result
+        return result
 
-    def _leave(self, place: _Place[Asked, Answer]) -> None:
-        """Give up waiting, unless it has just ended. Raises RecordsUnavailable."""
+    def _leave(self, waiter: _Waiter[Item, Result]) -> None:
+        """Give up waiting, unless it has just ended. Raises DatabaseUnavailableError."""
         with self._lock:
-            if place.wakes.is_set():
+            if waiter.ready.is_set():
                 return
-            if place in self._waiting:
-                self._waiting.remove(place)
-        raise RecordsUnavailable("others write to the database without end")
+            if waiter in self._waiting:
+                self._waiting.remove(waiter)
+        raise DatabaseUnavailableError("others write to the database without end")
 
-    def _work_for_all(self) -> None:
+    def _run_batch(self) -> None:
         """Do what is waiting, this thread's own first, and hand the work on."""
         with self._lock:
-            group = [self._waiting.popleft() for _ in range(min(self._most, len(self._waiting)))]
+            group = [self._waiting.popleft() for _ in range(min(self._limit, len(self._waiting)))]
         try:
-            for place, answer in zip(group, self._answers([each.asked for each in group]), strict=True):
-                place.answers.append(answer)
+            for waiter, result in zip(group, self._run([each.item for each in group]), strict=True):
+                waiter.results.append(result)
         finally:
-            for place in group:
-                if not place.answers:
+            for waiter in group:
+                if not waiter.results:
                     # Only what ends the process gets here.
-                    place.answers.append(RecordsUnavailable("the work was broken off"))
+                    waiter.results.append(DatabaseUnavailableError("the work was broken off"))
             with self._lock:
-                for place in group:
-                    place.wakes.set()
-                self._is_at_work = bool(self._waiting)
+                for waiter in group:
+                    waiter.ready.set()
+                self._has_leader = bool(self._waiting)
                 if self._waiting:
-                    self._waiting[0].wakes.set()
+                    self._waiting[0].ready.set()
 
-    def _answers(self, asked: Sequence[Asked]) -> Sequence[Answer | Exception]:
+    def _run(self, item: Sequence[Item]) -> Sequence[Result | Exception]:
         try:
-            return self._work(asked)
-        except RecordsUnavailable as error:
-            return [error] * len(asked)
+            return self._work(item)
+        except DatabaseUnavailableError as error:
+            return [error] * len(item)
         except Exception as error:
-            if len(asked) == 1:
+            if len(item) == 1:
                 return [error]
             # One by one: nobody pays for what another asked.
-            return [answer for each in asked for answer in self._answers([each])]
+            return [result for each in item for result in self._run([each])]

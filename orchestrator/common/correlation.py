@@ -7,7 +7,7 @@ import uuid
 
 from structlog.contextvars import bind_contextvars, clear_contextvars, get_contextvars
 
-LONGEST = 64
+MAX_ID_LENGTH = 64
 _NAME = "correlation_id"
 
 
@@ -22,7 +22,7 @@ def correlation_id() -> str | None:
     return found
 
 
-def begin(identifier: str) -> None:
+def set_correlation_id(identifier: str) -> None:
     """What follows in this context (a request's task, say) belongs to ``identifier`` and to nothing else."""
     clear_contextvars()
     bind_contextvars(**{_NAME: identifier})

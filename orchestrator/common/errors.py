@@ -18,28 +18,28 @@ class OrchestratorError(Exception):
         self.code = code or self.code
 
 
-class NotFound(OrchestratorError):
+class NotFoundError(OrchestratorError):
     """What was asked for does not exist, or not yet."""
 
     code = "not_found"
     status = HTTPStatus.NOT_FOUND
 
 
-class NotAllowed(OrchestratorError):
+class NotAllowedError(OrchestratorError):
     """Whoever asks may not do this."""
 
     code = "not_allowed"
     status = HTTPStatus.FORBIDDEN
 
 
-class Unauthenticated(OrchestratorError):
+class UnauthenticatedError(OrchestratorError):
     """The request carries no valid token."""
 
     code = "unauthenticated"
     status = HTTPStatus.UNAUTHORIZED
 
 
-class Conflict(OrchestratorError):
+class ConflictError(OrchestratorError):
     """The request contradicts what is already recorded."""
 
     code = "conflict"
@@ -49,36 +49,36 @@ class Conflict(OrchestratorError):
 class UnprocessableError(OrchestratorError):
     """The request is well formed, and what it says is wrong."""
 
-    code = "unacceptable"
+    code = "unprocessable"
     status = HTTPStatus.UNPROCESSABLE_ENTITY
 
 
-class BadSignature(UnprocessableError):
+class BadSignatureError(UnprocessableError):
     """The signature is not by the key that must sign such a message."""
 
     code = "bad_signature"
 
 
-class ArtifactDigestMismatch(UnprocessableError):
+class DigestMismatchError(UnprocessableError):
     """The bytes do not have the digest they were sent under."""
 
     code = "digest_mismatch"
 
 
-class WebhookRefused(UnprocessableError):
+class WebhookRefusedError(UnprocessableError):
     """A webhook may not go to that address."""
 
     code = "webhook_refused"
 
 
-class TooLarge(OrchestratorError):
+class TooLargeError(OrchestratorError):
     """A body or an artifact is larger than its limit."""
 
     code = "too_large"
     status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
 
 
-class TooManyRequests(OrchestratorError):
+class TooManyRequestsError(OrchestratorError):
     """Whoever asks has asked too often; ``retry_after_s`` says when asking again makes sense."""
 
     code = "too_many_requests"
@@ -89,21 +89,21 @@ class TooManyRequests(OrchestratorError):
         self.retry_after_s = retry_after_s
 
 
-class TooSlow(OrchestratorError):
+class RequestTimeoutError(OrchestratorError):
     """The body did not come in time."""
 
     code = "too_slow"
     status = HTTPStatus.REQUEST_TIMEOUT
 
 
-class Unavailable(OrchestratorError):
+class UnavailableError(OrchestratorError):
     """Something the control plane depends on does not answer; trying again may help."""
 
     code = "unavailable"
     status = HTTPStatus.SERVICE_UNAVAILABLE
 
 
-class RecordsUnavailable(OrchestratorError):
+class DatabaseUnavailableError(OrchestratorError):
     """The database cannot be used at the moment."""
 
     code = "unavailable"

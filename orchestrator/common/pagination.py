@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 Item = TypeVar("Item")
-Shown = TypeVar("Shown")
+Mapped = TypeVar("Mapped")
 
 Key = tuple[int | str, ...]
 """Where an item stands in the order of its list."""
@@ -22,20 +22,20 @@ class Page(Generic[Item]):
     next_key: Key | None
 
     @classmethod
-    def of(cls, found: Sequence[Item], limit: int, key: Callable[[Item], Key]) -> "Page[Item]":
+    def from_rows(cls, found: Sequence[Item], limit: int, key: Callable[[Item], Key]) -> "Page[Item]":
         """The page, given one item more than its limit where there is one."""
         items = tuple(found[:limit])
         return cls(items, key(items[-1]) if len(found) > limit and items else None)
 
     @classmethod
-    def within(
+    def paginate(
         cls, items: Iterable[Item], after: Key | None, limit: int, key: Callable[[Item], Key]
     ) -> "Page[Item]":
         """The page of a list that is at hand as a whole, in the order of its keys."""
         sorted_items = sorted(items, key=key)
         left = [item for item in sorted_items if after is None or key(item) > after]
-        return cls.of(left[: limit + 1], limit, key)
+        return cls.from_rows(left[: limit + 1], limit, key)
 
-    def shown_as(self, show: Callable[[Item], Shown]) -> "Page[Shown]":
+    def map(self, convert: Callable[[Item], Mapped]) -> "Page[Mapped]":
         """The same page of other items."""
-        return Page(tuple(show(item) for item in self.items), self.next_key)
+        return Page(tuple(convert(item) for item in self.items), self.next_key)

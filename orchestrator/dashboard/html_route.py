@@ -1,4 +1,4 @@
-"""Routes that answer people: every answer carries the pages' security policy, and every error is a page.
+"""Routes that answer users: every answer carries the pages' security policy, and every error is a page.
 
 A reader without a session is sent to sign in, and then back. A form that comes without one is not lost: it
 is shown again, to be sent once more.
@@ -21,24 +21,24 @@ from starlette.requests import Request
 
 from contracts.errors import ProtocolError
 from orchestrator.common.errors import (
-    NotAllowed,
-    NotFound,
+    NotAllowedError,
+    NotFoundError,
     OrchestratorError,
-    TooLarge,
-    TooManyRequests,
-    TooSlow,
-    Unauthenticated,
+    RequestTimeoutError,
+    TooLargeError,
+    TooManyRequestsError,
+    UnauthenticatedError,
 )
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
-from orchestrator.web.access.audit_context import note_refusal
-from orchestrator.web.access.concurrency_limiter import Places, StrangersWork
+from orchestrator.web.access.audit_context import set_refusal_reason
+from orchestrator.web.access.concurrency_limiter import AnonymousWork, RequestSlots
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
-from orchestrator.web.authorization import address_of
+from orchestrator.web.authorization import get_client_address
 from orchestrator.web.body_limits import read_body
-from orchestrator.web.queueing import in_turn
-from orchestrator.web.services import Services, services_of
+from orchestrator.web.queueing import run_in_slot
+from orchestrator.web.services import Services, get_services
 
 COOKIE = "collegium_session"
 BACK_COOKIE = "collegium_back"
@@ -82,7 +82,7 @@ class HtmlRoute(APIRoute):
     Whoever has a session is counted and served as by the API; strangers take turns.
     """
 
-    strangers_work: StrangersWork = "request"
+    strangers_work: AnonymousWork = "request"
     """What it takes to answer a stranger."""
 
     def get_route_handler(self) -> Handler:
@@ -91,18 +91,18 @@ class HtmlRoute(APIRoute):
         work = self.strangers_work
 
         async def handle(request: Request) -> Response:
-            services = services_of(request)
+            services = get_services(request)
             try:
                 _require_own_origin(request)
                 # Before the turn, so that nobody holds one up with a form that trickles.
                 request.state.form = await _form(request)
                 session = request.state.session = await _session(request, services)
                 place = _place(request, services, session, work)
-                response = await in_turn(request.scope, place, partial(inner, request))
-            except Unauthenticated:
+                response = await run_in_slot(request.scope, place, partial(inner, request))
+            except UnauthenticatedError:
                 response = _to_sign_in(request)
             except RequestValidationError:
-                response = _problem_page(request, NotFound("the address is not one of ours"))
+                response = _problem_page(request, NotFoundError("the address is not one of ours"))
             except OrchestratorError as error:
                 response = _problem_page(request, error)
             response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
@@ -112,13 +112,13 @@ class HtmlRoute(APIRoute):
 
 
 def _place(
-    request: Request, services: Services, session: Principal | None, work: StrangersWork
+    request: Request, services: Services, session: Principal | None, work: AnonymousWork
 ) -> AbstractAsyncContextManager[None]:
     """Where the request is answered. Raises TooManyRequests."""
     if session is None or work != "request":
-        return services[Places].of_stranger(address_of(request), work)
-    services[Throttle].request(session)
-    return services[Places].of_member(session)
+        return services[RequestSlots].for_anonymous(get_client_address(request), work)
+    services[Throttle].check_request(session)
+    return services[RequestSlots].for_principal(session)
 
 
 async def _form(request: Request) -> QueryParams:
@@ -128,7 +128,7 @@ async def _form(request: Request) -> QueryParams:
     is_sign_in = request.url.path.startswith("/log")
     body = await read_body(request, MAX_SIGN_IN_BYTES if is_sign_in else MAX_FORM_BYTES)
     if body.count(b"&") >= _MAX_FIELDS:
-        raise TooLarge(f"a form has at most {_MAX_FIELDS} fields")
+        raise TooLargeError(f"a form has at most {_MAX_FIELDS} fields")
     return QueryParams(body.decode("utf-8", "replace"))
 
 
@@ -136,8 +136,10 @@ async def _session(request: Request, services: Services) -> Principal | None:
     secret = request.cookies.get(COOKIE)
     if not secret:
         return None
-    look = partial(run_in_threadpool, services[SessionService].holder_of, secret)
-    return await in_turn(request.scope, services[Places].of_look(address_of(request)), look)
+    look = partial(run_in_threadpool, services[SessionService].authenticate, secret)
+    return await run_in_slot(
+        request.scope, services[RequestSlots].for_lookup(get_client_address(request)), look
+    )
 
 
 def _require_own_origin(request: Request) -> None:
@@ -147,7 +149,7 @@ def _require_own_origin(request: Request) -> None:
     # Not parsed: what is no address, `http://[` for one, makes Python's parser raise.
     host = request.headers.get("host", "").lower()
     if not host or request.headers.get("origin", "").lower() not in (f"https://{host}", f"http://{host}"):
-        raise NotAllowed("this form was not sent from the dashboard's own pages")
+        raise NotAllowedError("this form was not sent from the dashboard's own pages")
 
 
 def way_back(request: Request) -> str:
@@ -157,11 +159,11 @@ def way_back(request: Request) -> str:
 
 
 def _problem_page(request: Request, error: OrchestratorError) -> Response:
-    note_refusal(error.code)
+    set_refusal_reason(error.code)
     response = render(request, "problem", error.status, status=int(error.status), problem=Problem.of(error))
-    if isinstance(error, TooManyRequests):
+    if isinstance(error, TooManyRequestsError):
         response.headers["Retry-After"] = str(error.retry_after_s)
-    if isinstance(error, TooSlow):
+    if isinstance(error, RequestTimeoutError):
         response.headers["Connection"] = "close"
     return response
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
-from orchestrator.common.errors import NotAllowed, NotFound, Unauthenticated, Unavailable
+from orchestrator.common.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import sign_in_page, signed_in
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import Attempt
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.single_sign_on import OidcAttempt
+from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
@@ -42,8 +42,8 @@ def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
     provider = _provider(services)
     secret = secrets.token_urlsafe(32)
     try:
-        url = provider.begin(Attempt.of(secret), _redirect_url(services))
-    except Unavailable as error:
+        url = provider.begin(OidcAttempt.from_secret(secret), _redirect_url(services))
+    except UnavailableError as error:
         return sign_in_page(request, error)
     # A page, not a redirect: the policy on forms would also be applied to where a redirect leads.
     response = render(request, "sign_in/onward", url=url, lead="to-provider")
@@ -71,10 +71,10 @@ def finish_single_sign_on(
     """A session for whoever comes back from the identity provider with what it was sent there with."""
     provider = _provider(services)
     try:
-        person = _person(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
-        identify(person.name, person.role)
-        response = signed_in(request, services[SessionService].open(person))
-    except (Unauthenticated, NotAllowed, Unavailable) as error:
+        user = _person(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
+        identify(user.name, user.role)
+        response = signed_in(request, services[SessionService].open(user))
+    except (UnauthenticatedError, NotAllowedError, UnavailableError) as error:
         response = sign_in_page(request, error)
     response.delete_cookie(ATTEMPT_COOKIE, path=_PATH)
     return response
@@ -83,22 +83,22 @@ def finish_single_sign_on(
 def _person(
     provider: "OidcProvider", secret: str, code: str, state: str, issuer: str | None, services: Services
 ) -> Principal:
-    attempt = Attempt.of(secret)
+    attempt = OidcAttempt.from_secret(secret)
     if not secret or not code or not hmac.compare_digest(state.encode(), attempt.state.encode()):
-        raise Unauthenticated("this sign-in was not begun in this browser, or took too long; try again")
-    person = provider.finish(attempt, _redirect_url(services), code, issuer)
+        raise UnauthenticatedError("this sign-in was not begun in this browser, or took too long; try again")
+    user = provider.finish(attempt, _redirect_url(services), code, issuer)
     try:
-        grant = services[AppOptions].roles.grant_for(person)
-    except NotAllowed:
-        services[PeopleService].revoke_provider_access(person)
+        grant = services[AppOptions].roles.grant_for(user)
+    except NotAllowedError:
+        services[UserService].revoke_provider_access(user)
         raise
-    return services[PeopleService].came_by_provider(person, grant)
+    return services[UserService].record_sso_sign_in(user, grant)
 
 
 def _provider(services: Services) -> "OidcProvider":
     provider = services[AppOptions].identity_provider
     if provider is None:
-        raise NotFound("this hub has no single sign-on")
+        raise NotFoundError("this hub has no single sign-on")
     return provider
 
 

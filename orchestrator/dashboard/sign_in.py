@@ -7,16 +7,16 @@ from fastapi import APIRouter, Query, Request
 from fastapi.responses import JSONResponse, RedirectResponse, Response
 
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.common.errors import NotAllowed, OrchestratorError, Unauthenticated
+from orchestrator.common.errors import NotAllowedError, OrchestratorError, UnauthenticatedError
 from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SESSION_S, SessionService
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify, note_refusal
+from orchestrator.web.access.audit_context import identify, set_refusal_reason
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.services import Services, ServicesOfApp, services_of
+from orchestrator.web.services import Services, ServicesOfApp, get_services
 
 if TYPE_CHECKING:
     from orchestrator.identity.passkeys import PasskeyService
@@ -36,11 +36,11 @@ def show_sign_in(
         return sign_in_page(request, None)
     try:
         holder = services[SessionService].inspect_ticket(ticket)
-    except Unauthenticated as error:
+    except UnauthenticatedError as error:
         return sign_in_page(request, error)
     with services.database.read() as unit:
         network = unit[NameRepository].names().get(holder.node or "")
-    name = holder.name if holder.person is None else services[PeopleService].get(holder.person).name
+    name = holder.name if holder.user is None else services[UserService].get(holder.user).name
     return render(request, "sign_in/confirm", ticket=ticket, name=name, holder=holder, network=network)
 
 
@@ -49,11 +49,11 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
     """Consume a sign-in link and open its session. ``HtmlRoute`` has refused forms from other sites."""
     try:
         secret = services[SessionService].redeem_ticket(request.state.form.get("ticket", ""))
-    except Unauthenticated as error:
+    except UnauthenticatedError as error:
         return sign_in_page(request, error)
-    holder = services[SessionService].holder_of(secret)
-    # Who comes by a person's link has no passkey yet, or has lost it.
-    is_for_passkey = holder is not None and holder.person is not None and passkeys_of(services).is_possible
+    holder = services[SessionService].authenticate(secret)
+    # Who comes by a user's link has no passkey yet, or has lost it.
+    is_for_passkey = holder is not None and holder.user is not None and passkeys_of(services).is_possible
     page = "/account" if is_for_passkey else way_back(request)
     return _with_cookie(RedirectResponse(page, 303), request, secret)
 
@@ -63,7 +63,7 @@ def sign_in(request: Request, services: ServicesOfApp) -> Response:
     """A session for the token in the form."""
     try:
         secret = services[SessionService].open(_holder(services, request.state.form.get("token", "").strip()))
-    except (Unauthenticated, NotAllowed) as error:
+    except (UnauthenticatedError, NotAllowedError) as error:
         return sign_in_page(request, error)
     return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
 
@@ -78,9 +78,9 @@ def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
 def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
     """A session for whoever has signed it."""
     try:
-        holder = passkeys_of(services).holder_of(request.state.form.get("answer", ""))
+        holder = passkeys_of(services).authenticate(request.state.form.get("answer", ""))
         secret = services[SessionService].open(holder)
-    except (Unauthenticated, NotAllowed) as error:
+    except (UnauthenticatedError, NotAllowedError) as error:
         return sign_in_page(request, error)
     return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
 
@@ -107,9 +107,9 @@ def passkeys_of(services: Services) -> "PasskeyService":
 
 def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
     """The page with all ways in, and what went wrong with the last one."""
-    services = services_of(request)
+    services = get_services(request)
     if error is not None:
-        note_refusal(error.code)
+        set_refusal_reason(error.code)
     return render(
         request,
         "sign_in/login",
@@ -129,14 +129,14 @@ def signed_in(request: Request, secret: str) -> Response:
 def _holder(services: Services, token: str) -> Principal:
     holder = services.tokens.authenticate(token)
     if holder is None:
-        raise Unauthenticated("this token is not known, or it has expired")
+        raise UnauthenticatedError("this token is not known, or it has expired")
     identify(holder.name, holder.role, holder.account)
     permissions.require(holder, "open_dashboard")
     return holder
 
 
 def _with_cookie(response: Response, request: Request, secret: str) -> Response:
-    is_secure = services_of(request)[AppOptions].is_https or request.url.scheme == "https"
+    is_secure = get_services(request)[AppOptions].is_https or request.url.scheme == "https"
     response.set_cookie(COOKIE, secret, max_age=SESSION_S, httponly=True, samesite="strict", secure=is_secure)
     if BACK_COOKIE in request.cookies:
         response.delete_cookie(BACK_COOKIE, path="/login")

@@ -7,7 +7,7 @@ from pathlib import Path
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 
@@ -21,7 +21,7 @@ router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=Fa
 def read_vendor_file(name: str, request: Request) -> Response:
     """A browser library."""
     if name not in assets.VENDOR_FILES or not assets.vendor_path(name).is_file():
-        raise NotFound("there is no such file")
+        raise NotFoundError("there is no such file")
     return _file(assets.vendor_path(name), request)
 
 
@@ -29,7 +29,7 @@ def read_vendor_file(name: str, request: Request) -> Response:
 def read_static_file(name: str, request: Request) -> Response:
     """One of the dashboard's own files."""
     if name not in _own_files():
-        raise NotFound("there is no such file")
+        raise NotFoundError("there is no such file")
     return _file(assets.STATIC_FOLDER / name, request)
 
 

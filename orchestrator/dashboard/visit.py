@@ -1,4 +1,4 @@
-"""A signed-in person's request for a page: who asks, what they may, and how a form is taken.
+"""A signed-in user's request for a page: who asks, what they may, and how a form is taken.
 
 A page's route is named after the operation of the API that does the same. So one table says who may
 (``permissions``), and the audit log has the same word for both.
@@ -16,20 +16,20 @@ from starlette.datastructures import QueryParams
 
 from contracts.errors import ProtocolError
 from orchestrator.common.errors import (
-    Conflict,
-    NotFound,
+    ConflictError,
+    NotFoundError,
     OrchestratorError,
-    Unauthenticated,
-    Unavailable,
+    UnauthenticatedError,
+    UnavailableError,
     UnprocessableError,
 )
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify, note_refusal
+from orchestrator.web.access.audit_context import identify, set_refusal_reason
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.authorization import operation_of
+from orchestrator.web.authorization import get_operation_id
 from orchestrator.web.services import Services, ServicesOfApp
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -51,7 +51,7 @@ class Visit:
         return form
 
     def may(self, operation: str) -> bool:
-        """Whether the API would let this person."""
+        """Whether the API would let this user."""
         return permissions.may(self.session, operation)
 
     @contextmanager
@@ -82,9 +82,16 @@ class Visit:
             return self.page(template, **values)
         try:
             done = do()
-        except (UnprocessableError, NotFound, Conflict, Unavailable, ProtocolError, ValidationError) as error:
+        except (
+            UnprocessableError,
+            NotFoundError,
+            ConflictError,
+            UnavailableError,
+            ProtocolError,
+            ValidationError,
+        ) as error:
             problem = Problem.of(error)
-            note_refusal(problem.code)
+            set_refusal_reason(problem.code)
             status = error.status if isinstance(error, OrchestratorError) else 422
             return self.page(template, status, **values, problem=problem)
         return RedirectResponse(done, 303) if isinstance(done, str) else done
@@ -99,10 +106,10 @@ class Visit:
 async def _visit(request: Request, services: ServicesOfApp) -> Visit:
     session: Principal | None = request.state.session
     if session is None:
-        raise Unauthenticated("sign in first")
+        raise UnauthenticatedError("sign in first")
     identify(session.name, session.role, session.account)
     request.state.about = {"node": session.node}
-    permissions.require(session, operation_of(request.scope))
+    permissions.require(session, get_operation_id(request.scope))
     return Visit(request, services, session)
 
 

@@ -1,4 +1,4 @@
-"""What people read, in their language: the texts of ``texts/`` (Project Fluent), and numbers and times.
+"""What users read, in their language: the texts of ``texts/`` (Project Fluent), and numbers and times.
 
 A text may hold markup. What is put into it is escaped, unless it is markup already.
 """

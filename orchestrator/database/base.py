@@ -57,7 +57,9 @@ def all_tables() -> MetaData:
     return Base.metadata
 
 
-def by_bytes(session: Session, column: ColumnElement[Any] | InstrumentedAttribute[Any]) -> ColumnElement[Any]:
+def collate_binary(
+    session: Session, column: ColumnElement[Any] | InstrumentedAttribute[Any]
+) -> ColumnElement[Any]:
     """A column of text, to be ordered or compared byte by byte."""
     if session.get_bind().dialect.name == "postgresql":
         return collate(column, "C")

@@ -13,9 +13,9 @@ from typing import Any
 
 from sqlalchemy import URL, Connection, Dialect, Engine, create_engine, event, make_url
 
-LONGEST_WAIT_S = 10.0
-_LONGEST_WAIT_MS = int(1000 * LONGEST_WAIT_S)
-LOOK_AGAIN_S = 0.001
+LOCK_TIMEOUT_S = 10.0
+_LOCK_TIMEOUT_MS = int(1000 * LOCK_TIMEOUT_S)
+LOCK_POLL_S = 0.001
 """How soon a process looks again whether another one still writes to a SQLite file."""
 _PRIMARY_CODE = 0xFF
 """SQLite's error codes carry details above their first byte."""
@@ -38,16 +38,16 @@ _BEGIN_TO_WRITE = (
 )
 
 
-def open_engine(database_url: str, *, is_patient: bool = False) -> Engine:
+def open_engine(database_url: str, *, no_timeout: bool = False) -> Engine:
     """An engine for the database at a SQLAlchemy URL; a SQLite file's folder is made when missing.
 
-    One that ``is_patient`` waits for a statement as long as it takes.
+    One that ``no_timeout`` waits for a statement as long as it takes.
     """
     url = make_url(database_url)
-    return _open_sqlite(url) if url.get_backend_name() == "sqlite" else _open_postgresql(url, is_patient)
+    return _open_sqlite(url) if url.get_backend_name() == "sqlite" else _open_postgresql(url, no_timeout)
 
 
-def writing(engine: Engine) -> Engine:
+def with_write_lock(engine: Engine) -> Engine:
     """The same engine, whose transactions take the write lock at their start."""
     if engine.dialect.name == "sqlite":
         return engine.execution_options(**{_WRITES: True})
@@ -65,7 +65,7 @@ def _open_sqlite(url: URL) -> Engine:
     return engine
 
 
-def _open_postgresql(url: URL, is_patient: bool) -> Engine:
+def _open_postgresql(url: URL, no_timeout: bool) -> Engine:
     settings = {name: value for name, value in _POSTGRESQL_CONNECTION.items() if name not in url.query}
     # A reading unit sees one state from its first statement to its last.
     engine = create_engine(
@@ -76,7 +76,7 @@ def _open_postgresql(url: URL, is_patient: bool) -> Engine:
         hide_parameters=True,
     )
     event.listen(engine, "begin", _begin_postgresql)
-    if not is_patient:
+    if not no_timeout:
         event.listen(engine, "do_connect", _connect_with_deadline)
     return engine
 
@@ -85,9 +85,9 @@ def _connect_with_deadline(
     _dialect: Dialect, _record: Any, arguments: Sequence[Any], options: Mapping[str, Any]
 ) -> object:
     # Here, because who runs on SQLite need not have PostgreSQL's driver.
-    from orchestrator.database.postgresql_timeout import DeadlineConnection
+    from orchestrator.database.postgresql_timeout import TimeoutConnection
 
-    return DeadlineConnection.connect(*arguments, **options)
+    return TimeoutConnection.connect(*arguments, **options)
 
 
 def _prepare_sqlite(connection: sqlite3.Connection, _: Any) -> None:
@@ -96,7 +96,7 @@ def _prepare_sqlite(connection: sqlite3.Connection, _: Any) -> None:
     for pragma in (
         "journal_mode = WAL",
         "foreign_keys = ON",
-        f"busy_timeout = {_LONGEST_WAIT_MS}",
+        f"busy_timeout = {_LOCK_TIMEOUT_MS}",
         "synchronous = FULL",
     ):
         connection.execute(f"PRAGMA {pragma}")
@@ -117,7 +117,7 @@ def _take_write_lock(connection: Connection) -> None:
     """
     driver = connection.connection.driver_connection
     assert isinstance(driver, sqlite3.Connection)
-    give_up_s = time.monotonic() + LONGEST_WAIT_S
+    give_up_s = time.monotonic() + LOCK_TIMEOUT_S
     driver.execute("PRAGMA busy_timeout = 0")
     try:
         while time.monotonic() < give_up_s:
@@ -126,18 +126,18 @@ def _take_write_lock(connection: Connection) -> None:
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorcode & _PRIMARY_CODE != sqlite3.SQLITE_BUSY:
                     break
-                time.sleep(LOOK_AGAIN_S)
+                time.sleep(LOCK_POLL_S)
             else:
                 return
         # Once more, for an error in SQLAlchemy's words.
         connection.exec_driver_sql("BEGIN IMMEDIATE")
     finally:
-        driver.execute(f"PRAGMA busy_timeout = {_LONGEST_WAIT_MS}")
+        driver.execute(f"PRAGMA busy_timeout = {_LOCK_TIMEOUT_MS}")
 
 
 def _begin_postgresql(connection: Connection) -> None:
     if _writes(connection):
-        connection.exec_driver_sql(_BEGIN_TO_WRITE, (str(_LONGEST_WAIT_MS),))
+        connection.exec_driver_sql(_BEGIN_TO_WRITE, (str(_LOCK_TIMEOUT_MS),))
 
 
 def _writes(connection: Connection) -> bool:

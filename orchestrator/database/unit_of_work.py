@@ -13,11 +13,11 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
-from orchestrator.common.errors import Conflict, RecordsUnavailable
+from orchestrator.common.errors import ConflictError, DatabaseUnavailableError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database.base import Base
-from orchestrator.database.engine import open_engine, writing
-from orchestrator.database.write_lock import Turn
+from orchestrator.database.engine import open_engine, with_write_lock
+from orchestrator.database.write_lock import WriteLock
 
 _NOT_MIGRATED = ("42P01", "42703")
 """PostgreSQL's codes for a missing table and a missing column; for SQLite both are operational errors."""
@@ -73,7 +73,7 @@ class UnitOfWork(Session):
     ) -> Page[Row]:
         """A page of a query's rows, in the order of a column that numbers them."""
         query = query.where(number > (0 if after is None else after[0])).order_by(number).limit(limit + 1)
-        return Page.of(self.scalars(query).all(), limit, lambda row: (getattr(row, number.key),))
+        return Page.from_rows(self.scalars(query).all(), limit, lambda row: (getattr(row, number.key),))
 
 
 class _WritingUnit(UnitOfWork):
@@ -131,8 +131,8 @@ class SqlDatabase:
 
     def __init__(self, engine: Engine) -> None:
         self._reading = engine
-        self._writing = writing(engine)
-        self._turn = Turn()
+        self._writing = with_write_lock(engine)
+        self._write_lock = WriteLock()
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
@@ -143,7 +143,7 @@ class SqlDatabase:
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
         """A unit that is committed at the end of its block, or undone by an error."""
-        with _translated(), self._turn, _WritingUnit(self._writing) as unit, unit.begin():
+        with _translated(), self._write_lock, _WritingUnit(self._writing) as unit, unit.begin():
             yield unit
 
     def close(self) -> None:
@@ -161,12 +161,12 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except (OperationalError, NoConnectionFree) as error:
-        raise RecordsUnavailable("the database cannot be used at the moment") from error
+        raise DatabaseUnavailableError("the database cannot be used at the moment") from error
     except IntegrityError as error:
-        raise Conflict("somebody else recorded the same at the same time; ask again") from error
+        raise ConflictError("somebody else recorded the same at the same time; ask again") from error
     except DBAPIError as error:
         if error.connection_invalidated:
-            raise RecordsUnavailable("the connection to the database is lost") from error
+            raise DatabaseUnavailableError("the connection to the database is lost") from error
         if getattr(error.orig, "sqlstate", None) in _NOT_MIGRATED:
-            raise RecordsUnavailable("the database has another schema than this version") from error
+            raise DatabaseUnavailableError("the database has another schema than this version") from error
         raise

@@ -46,7 +46,7 @@ def is_visible(event: Announcement, reader: Principal) -> bool:
     return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == reader.node
 
 
-_TOLD: dict[type[events.Event], tuple[str, ...]] = {
+_EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
     events.ActionExecuted: ("action.executed",),
     events.CouncilChanged: ("council.changed", "threshold"),
     events.HelperNamed: ("council.helper_named", "helper"),
@@ -86,11 +86,11 @@ _TOLD: dict[type[events.Event], tuple[str, ...]] = {
 """Of each event its kind, then the fields that are told as they are."""
 
 
-def announcements_of(event: events.Event) -> Iterator[Announcement]:
+def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
     """What to tell of an event."""
     if isinstance(event, events.RelaySkipped):
         return
-    (kind, *names), fields = _TOLD[type(event)], vars(event)
+    (kind, *names), fields = _EVENT_KINDS[type(event)], vars(event)
     # An amount is beyond what a number of JSON holds exactly.
     facts: dict[str, Fact] = {name: str(fields[name]) if name == "amount" else fields[name] for name in names}
     match event:

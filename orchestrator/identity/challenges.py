@@ -14,8 +14,8 @@ from sqlalchemy import select
 from orchestrator.database import Database
 from orchestrator.identity.tables import ChallengeKeyRow
 
-_ADDRESS_BYTES, _TIME_BYTES, _RANDOM_BYTES, _MARK_BYTES = 20, 5, 4, 12
-_SAID_BYTES = _ADDRESS_BYTES + _TIME_BYTES + _RANDOM_BYTES
+_ADDRESS_BYTES, _TIME_BYTES, _RANDOM_BYTES, _MAC_BYTES = 20, 5, 4, 12
+_PAYLOAD_BYTES = _ADDRESS_BYTES + _TIME_BYTES + _RANDOM_BYTES
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _LENGTH = 64
 """What 41 bytes need at most, with 36 digits."""
@@ -30,7 +30,7 @@ class Challenge:
 
 
 def challenge_key(database: Database) -> str:
-    """The same for all processes and after a restart. Raises RecordsUnavailable."""
+    """The same for all processes and after a restart. Raises DatabaseUnavailableError."""
     with database.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
         unit.add(kept)
@@ -39,12 +39,12 @@ def challenge_key(database: Database) -> str:
 
 def new_nonce(key: str, challenge: Challenge) -> str:
     """A nonce that ``read_nonce`` knows again."""
-    said = (
+    payload = (
         bytes.fromhex(challenge.node[2:])
         + challenge.expires_unix_s.to_bytes(_TIME_BYTES, "big")
         + secrets.token_bytes(_RANDOM_BYTES)
     )
-    number, digits = int.from_bytes(said + _mark(key, said), "big"), ""
+    number, digits = int.from_bytes(payload + _compute_mac(key, payload), "big"), ""
     while number:
         number, digit = divmod(number, len(_DIGITS))
         digits = _DIGITS[digit] + digits
@@ -54,15 +54,15 @@ def new_nonce(key: str, challenge: Challenge) -> str:
 def read_nonce(key: str, nonce: str) -> Challenge | None:
     """What a nonce is for; None for one that was not made with the key."""
     number = int(nonce, len(_DIGITS))
-    if len(nonce) != _LENGTH or number.bit_length() > 8 * (_SAID_BYTES + _MARK_BYTES):
+    if len(nonce) != _LENGTH or number.bit_length() > 8 * (_PAYLOAD_BYTES + _MAC_BYTES):
         return None
-    whole = number.to_bytes(_SAID_BYTES + _MARK_BYTES, "big")
-    said, mark = whole[:_SAID_BYTES], whole[_SAID_BYTES:]
-    if not hmac.compare_digest(mark, _mark(key, said)) or nonce != nonce.lower():
+    whole = number.to_bytes(_PAYLOAD_BYTES + _MAC_BYTES, "big")
+    payload, mac = whole[:_PAYLOAD_BYTES], whole[_PAYLOAD_BYTES:]
+    if not hmac.compare_digest(mac, _compute_mac(key, payload)) or nonce != nonce.lower():
         return None
-    ends = said[_ADDRESS_BYTES : _ADDRESS_BYTES + _TIME_BYTES]
-    return Challenge(to_checksum_address(said[:_ADDRESS_BYTES]), int.from_bytes(ends, "big"))
+    expiry = payload[_ADDRESS_BYTES : _ADDRESS_BYTES + _TIME_BYTES]
+    return Challenge(to_checksum_address(payload[:_ADDRESS_BYTES]), int.from_bytes(expiry, "big"))
 
 
-def _mark(key: str, said: bytes) -> bytes:
-    return hmac.digest(key.encode(), said, "sha256")[:_MARK_BYTES]
+def _compute_mac(key: str, payload: bytes) -> bytes:
+    return hmac.digest(key.encode(), payload, "sha256")[:_MAC_BYTES]

@@ -12,18 +12,18 @@ from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.rules import SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import BadSignature, Unauthenticated
+from orchestrator.common.errors import BadSignatureError, UnauthenticatedError
 from orchestrator.database import Database
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import require_not_dismissed
-from orchestrator.identity.sessions import find_session, keep_session
+from orchestrator.identity.sessions import find_session, store_session
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
 TOKEN_S = 3600
-_WORTHLESS = "this challenge is not known, was used already, or is too old"
+_INVALID_CHALLENGE = "this challenge is not known, was used already, or is too old"
 
 
 @dataclass(frozen=True)
@@ -61,32 +61,32 @@ class NodeSignInService:
             NotAllowed: the node was dismissed.
             TooManyRequests, Unavailable: as ``SignatureService.settle``.
         """
-        made = read_nonce(self._key, nonce)
-        if made is None or self.clock.now_unix_s() >= made.expires_unix_s:
-            raise Unauthenticated(_WORTHLESS)
+        parsed = read_nonce(self._key, nonce)
+        if parsed is None or self.clock.now_unix_s() >= parsed.expires_unix_s:
+            raise UnauthenticatedError(_INVALID_CHALLENGE)
         with self.database.read() as unit:
-            signer = require_node(unit, made.node).signer
-            require_not_dismissed(unit, made.node)
-        asked = self._sign_in(made.node, signer, nonce, made.expires_unix_s)
+            signer = require_node(unit, parsed.node).signer
+            require_not_dismissed(unit, parsed.node)
+        sign_in = self._sign_in(parsed.node, signer, nonce, parsed.expires_unix_s)
         try:
-            self.signatures.run_verified(lambda accepted: _require_signed(asked, signature, accepted))
-        except BadSignature as error:
-            raise Unauthenticated(str(error)) from error
-        self._use_up(nonce, made)
-        identify(made.node, "operator")
-        return self.tokens.issue_to_signer(made.node, signer, TOKEN_S)
+            self.signatures.run_verified(lambda accepted: _require_signed(sign_in, signature, accepted))
+        except BadSignatureError as error:
+            raise UnauthenticatedError(str(error)) from error
+        self._consume(nonce, parsed)
+        identify(parsed.node, "operator")
+        return self.tokens.issue_to_signer(parsed.node, signer, TOKEN_S)
 
     @cached_property
     def _key(self) -> str:
         return challenge_key(self.database)
 
-    def _use_up(self, nonce: str, made: Challenge) -> None:
+    def _consume(self, nonce: str, parsed: Challenge) -> None:
         """Keep what was met until it ends by itself. Raises Unauthenticated when it was met before."""
-        holder = Principal(made.node, "operator", made.expires_unix_s, made.node)
+        holder = Principal(parsed.node, "operator", parsed.expires_unix_s, parsed.node)
         with self.database.write() as unit:
             if find_session(unit, "challenge", nonce) is not None:
-                raise Unauthenticated(_WORTHLESS)
-            keep_session(unit, "challenge", nonce, holder, self.clock.now_unix_s())
+                raise UnauthenticatedError(_INVALID_CHALLENGE)
+            store_session(unit, "challenge", nonce, holder, self.clock.now_unix_s())
 
     def _sign_in(self, node: str, signer: str, nonce: str, expires_unix_s: int) -> SignIn:
         return SignIn(
@@ -101,12 +101,12 @@ class NodeSignInService:
         )
 
 
-def _require_signed(asked: SignIn, signature: str, accepted: SignatureClaim | None) -> None:
+def _require_signed(sign_in: SignIn, signature: str, accepted: SignatureClaim | None) -> None:
     try:
-        is_by_key = asked.recover_signer(signature) == asked.signer
+        is_by_key = sign_in.recover_signer(signature) == sign_in.signer
     except InvalidMessageError:
         is_by_key = False
-    claim = SignatureClaim(asked.signer, format_digest(asked.digest), signature)
+    claim = SignatureClaim(sign_in.signer, format_digest(sign_in.digest), signature)
     if not is_by_key and claim != accepted:
         raise UnprovenSignatureError(
             "the signature is not by the node's signing key over this challenge", claim

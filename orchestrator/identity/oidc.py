@@ -20,8 +20,8 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from collegium.http.client import open_client
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
-from orchestrator.common.errors import Unauthenticated, Unavailable
-from orchestrator.identity.single_sign_on import Attempt, Person
+from orchestrator.common.errors import UnauthenticatedError, UnavailableError
+from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity
 
 _TIMEOUT_S = 10.0
 _MAX_TOKEN_CHARACTERS = 16_384
@@ -49,7 +49,7 @@ class OidcProvider:
     scopes: tuple[str, ...] = ()
     allows_http: bool = False
 
-    def begin(self, attempt: Attempt, redirect_url: str) -> str:
+    def begin(self, attempt: OidcAttempt, redirect_url: str) -> str:
         """Where the browser goes to sign in. Raises Unavailable."""
         url = prepare_grant_uri(
             self._discover().authorization_endpoint,
@@ -64,20 +64,20 @@ class OidcProvider:
         )
         return str(url)
 
-    def finish(self, attempt: Attempt, redirect_url: str, code: str, issuer: str | None) -> Person:
+    def finish(self, attempt: OidcAttempt, redirect_url: str, code: str, issuer: str | None) -> OidcIdentity:
         """Who came back with ``code``; ``issuer`` as the provider named itself, where it does (RFC 9207).
 
         Raises Unauthenticated, Unavailable.
         """
         if issuer is not None and issuer != self.issuer:
-            raise Unauthenticated("the answer comes from another identity provider")
+            raise UnauthenticatedError("the answer comes from another identity provider")
         found = self._discover()
         grant = {"code": code, "code_verifier": attempt.verifier, "redirect_uri": redirect_url}
-        answer = self._ask(found.token_endpoint, {"grant_type": "authorization_code", **grant})
-        if not isinstance(answer, dict) or "error" in answer:
-            raise Unauthenticated("the identity provider does not confirm this sign-in; try again")
-        claims = self._claims(str(answer.get("id_token", "")), found, attempt.nonce)
-        return Person(
+        tokens = self._request_json(found.token_endpoint, {"grant_type": "authorization_code", **grant})
+        if not isinstance(tokens, dict) or "error" in tokens:
+            raise UnauthenticatedError("the identity provider does not confirm this sign-in; try again")
+        claims = self._claims(str(tokens.get("id_token", "")), found, attempt.nonce)
+        return OidcIdentity(
             subject=str(claims["sub"]),
             name=str(claims.get("preferred_username") or claims.get("email") or claims["sub"]),
             values=_texts(claims.get(self.role_claim)),
@@ -85,9 +85,9 @@ class OidcProvider:
 
     def _claims(self, id_token: str, found: _Discovery, nonce: str) -> Mapping[str, Any]:
         if len(id_token) > _MAX_TOKEN_CHARACTERS:
-            raise Unauthenticated("the identity provider's token is too long")
+            raise UnauthenticatedError("the identity provider's token is too long")
         try:
-            keys = KeySet.import_key_set(self._ask(found.jwks_uri))
+            keys = KeySet.import_key_set(self._request_json(found.jwks_uri))
             token = jwt.decode(id_token, keys, algorithms=list(_ALGORITHMS))
             jwt.JWTClaimsRegistry(
                 leeway=MAX_CLOCK_SKEW_S,
@@ -99,39 +99,41 @@ class OidcProvider:
                 nonce={"essential": True, "value": nonce},
             ).validate(token.claims)
         except (JoseError, ValueError, KeyError, TypeError) as error:
-            raise Unauthenticated("the identity provider's token is not valid for this sign-in") from error
+            raise UnauthenticatedError(
+                "the identity provider's token is not valid for this sign-in"
+            ) from error
         audience = token.claims["aud"]
         if isinstance(audience, list) and len(audience) > 1 and token.claims.get("azp") != self.client_id:
-            raise Unauthenticated("the identity provider's token was made for somebody else")
+            raise UnauthenticatedError("the identity provider's token was made for somebody else")
         return token.claims
 
     def _discover(self) -> _Discovery:
         try:
             found = _Discovery.model_validate(
-                self._ask(self.issuer.rstrip("/") + "/.well-known/openid-configuration")
+                self._request_json(self.issuer.rstrip("/") + "/.well-known/openid-configuration")
             )
         except ValidationError as error:
-            raise Unavailable("the identity provider's description cannot be read") from error
+            raise UnavailableError("the identity provider's description cannot be read") from error
         if found.issuer != self.issuer:
-            raise Unavailable("the identity provider calls itself by another name than the settings")
+            raise UnavailableError("the identity provider calls itself by another name than the settings")
         for url in (found.authorization_endpoint, found.token_endpoint, found.jwks_uri):
             if urlsplit(url).scheme != "https" and not self.allows_http:
-                raise Unavailable("the identity provider's addresses are not https")
+                raise UnavailableError("the identity provider's addresses are not https")
         return found
 
-    def _ask(self, url: str, form: dict[str, str] | None = None) -> Any:
+    def _request_json(self, url: str, form: dict[str, str] | None = None) -> Any:
         """The JSON at an address, or the answer to a form, which may be a refusal."""
         login = (self.client_id, self.client_secret) if form else None
         try:
             with open_client(timeout_s=_TIMEOUT_S) as client:
                 response = client.request("POST" if form else "GET", url, data=form, auth=login)
             if response.status_code != httpx.codes.OK and not (form and response.is_client_error):
-                raise Unavailable(f"the identity provider answers {response.status_code}")
+                raise UnavailableError(f"the identity provider answers {response.status_code}")
             return response.json()
         except (httpx.HTTPError, ValueError) as error:
             # Strangers read the answer, and the reason names machines.
             logging.getLogger(__name__).warning("the identity provider does not answer: %s", error)
-            raise Unavailable("the identity provider does not answer") from error
+            raise UnavailableError("the identity provider does not answer") from error
 
 
 def _texts(value: object) -> frozenset[str]:

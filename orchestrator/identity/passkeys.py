@@ -4,7 +4,7 @@ What is preserved:
 
 * A passkey is for the host of ``public_url``, whatever a request's Host header says.
 * A challenge is met once. Until then nothing is kept of it, so strangers fill no table.
-* Only a fresh session of a person adds one, who came by their link or by another passkey.
+* Only a fresh session of a user adds one, who came by their link or by another passkey.
 """
 
 import json
@@ -26,12 +26,17 @@ from webauthn.helpers import (
 from webauthn.helpers.exceptions import WebAuthnException
 
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, Unauthenticated, UnprocessableError
+from orchestrator.common.errors import (
+    ConflictError,
+    NotAllowedError,
+    UnauthenticatedError,
+    UnprocessableError,
+)
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import collect_issuers
-from orchestrator.identity.sessions import SESSION_S, find_session, keep_session
-from orchestrator.identity.tables import PasskeyRecord, PersonRecord
+from orchestrator.identity.sessions import SESSION_S, find_session, store_session
+from orchestrator.identity.tables import PasskeyRecord, UserRecord
 from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 
@@ -63,43 +68,43 @@ class PasskeyService:
     def begin_adding(self, session: Principal) -> Any:
         """What a browser makes a passkey with. Raises NotAllowed."""
         with self.database.read() as unit:
-            person = self._owner(unit, session)
+            user = self._owner(unit, session)
         options = webauthn.generate_registration_options(
             rp_id=self._host,
             rp_name="Collegium",
-            user_name=person.name,
-            user_id=str(person.id).encode(),
-            challenge=self._challenge(person.id),
+            user_name=user.name,
+            user_id=str(user.id).encode(),
+            challenge=self._challenge(user.id),
             authenticator_selection=structs.AuthenticatorSelectionCriteria(
                 resident_key=structs.ResidentKeyRequirement.REQUIRED,
                 user_verification=structs.UserVerificationRequirement.REQUIRED,
             ),
             exclude_credentials=[
-                structs.PublicKeyCredentialDescriptor(id=each.credential) for each in person.passkeys
+                structs.PublicKeyCredentialDescriptor(id=each.credential) for each in user.passkeys
             ],
         )
         return json.loads(webauthn.options_to_json(options))
 
-    def add(self, session: Principal, answer: str, name: str) -> None:
+    def add(self, session: Principal, response: str, name: str) -> None:
         """Keep the passkey that a browser has made. Raises NotAllowed, UnprocessableError, Conflict."""
         try:
-            credential = parse_registration_credential_json(answer)
-            challenge = self._met(credential.response.client_data_json, session.person or _ANYBODY)
+            credential = parse_registration_credential_json(response)
+            challenge = self._verify_challenge(credential.response.client_data_json, session.user or _ANYBODY)
             made = webauthn.verify_registration_response(credential=credential, **self._expected(challenge))
         except _MALFORMED as error:
             raise UnprocessableError(
                 "the browser's answer is no passkey for this hub", code="bad_passkey"
             ) from error
         with self.database.write() as unit:
-            person = self._owner(unit, session)
-            if len(person.passkeys) >= MAX_PASSKEYS or len(made.credential_id) > _MAX_ID_BYTES:
-                raise Conflict(f"you have {MAX_PASSKEYS} passkeys, or this one's id is too long")
-            self._use_up(unit, challenge, session)
+            user = self._owner(unit, session)
+            if len(user.passkeys) >= MAX_PASSKEYS or len(made.credential_id) > _MAX_ID_BYTES:
+                raise ConflictError(f"you have {MAX_PASSKEYS} passkeys, or this one's id is too long")
+            self._consume(unit, challenge, session)
             key, now_unix_s = made.credential_public_key, self.clock.now_unix_s()
             issuers = collect_issuers(unit, session, now_unix_s)
             unit.add(
                 PasskeyRecord(
-                    person.id, name, made.credential_id, key, made.sign_count, now_unix_s, issuers=issuers
+                    user.id, name, made.credential_id, key, made.sign_count, now_unix_s, issuers=issuers
                 )
             )
 
@@ -112,12 +117,12 @@ class PasskeyService:
         )
         return json.loads(webauthn.options_to_json(options))
 
-    def holder_of(self, answer: str) -> Principal:
+    def authenticate(self, response: str) -> Principal:
         """Whoever signed the challenge. Raises Unauthenticated."""
-        refusal = Unauthenticated("this passkey is not known here, or took too long", code="bad_passkey")
+        refusal = UnauthenticatedError("this passkey is not known here, or took too long", code="bad_passkey")
         try:
-            credential = parse_authentication_credential_json(answer)
-            challenge = self._met(credential.response.client_data_json, _ANYBODY)
+            credential = parse_authentication_credential_json(response)
+            challenge = self._verify_challenge(credential.response.client_data_json, _ANYBODY)
             with self.database.read() as unit:
                 known = unit.scalar(select(PasskeyRecord).filter_by(credential=credential.raw_id))
             if known is None:
@@ -131,40 +136,40 @@ class PasskeyService:
         except _MALFORMED as error:
             raise refusal from error
         with self.database.write() as unit:
-            passkey, person = unit.get(PasskeyRecord, known.id), unit.get(PersonRecord, known.person)
-            if passkey is None or person is None:
+            passkey, user = unit.get(PasskeyRecord, known.id), unit.get(UserRecord, known.user)
+            if passkey is None or user is None:
                 raise refusal
-            person.seen_unix_s = passkey.used_unix_s = self.clock.now_unix_s()
+            user.seen_unix_s = passkey.used_unix_s = self.clock.now_unix_s()
             passkey.sign_count = proved.new_sign_count
-            holder = replace(person.holder("passkey", person.seen_unix_s + SESSION_S), passkey=passkey.id)
-            self._use_up(unit, challenge, holder)
+            holder = replace(user.holder("passkey", user.seen_unix_s + SESSION_S), passkey=passkey.id)
+            self._consume(unit, challenge, holder)
             identify(holder.name, holder.role, holder.account)
         return holder
 
-    def _owner(self, unit: UnitOfWork, session: Principal) -> PersonRecord:
-        person = None if session.person is None else unit.get(PersonRecord, session.person)
-        if person is None or person.way != "passkey" or not session.is_fresh(self.clock.now_unix_s()):
-            raise NotAllowed("a passkey is added soon after signing in by a person's link or passkey")
-        return person
+    def _owner(self, unit: UnitOfWork, session: Principal) -> UserRecord:
+        user = None if session.user is None else unit.get(UserRecord, session.user)
+        if user is None or user.sign_in_method != "passkey" or not session.is_fresh(self.clock.now_unix_s()):
+            raise NotAllowedError("a passkey is added soon after signing in by a user's link or passkey")
+        return user
 
-    def _challenge(self, person: int) -> bytes:
-        made = Challenge(_as_address(person), self.clock.now_unix_s() + CHALLENGE_S)
+    def _challenge(self, user: int) -> bytes:
+        made = Challenge(_as_address(user), self.clock.now_unix_s() + CHALLENGE_S)
         return new_nonce(self._key, made).encode()
 
-    def _met(self, client_data: bytes, person: int) -> bytes:
+    def _verify_challenge(self, client_data: bytes, user: int) -> bytes:
         """The challenge that a browser has answered. Raises ValueError unless it is a good one of ours."""
         challenge = parse_client_data_json(client_data).challenge
         made = read_nonce(self._key, challenge.decode()[:100])
-        if made is None or made.node != _as_address(person) or self.clock.now_unix_s() >= made.expires_unix_s:
+        if made is None or made.node != _as_address(user) or self.clock.now_unix_s() >= made.expires_unix_s:
             raise ValueError("another challenge")
         return challenge
 
-    def _use_up(self, unit: UnitOfWork, challenge: bytes, holder: Principal) -> None:
+    def _consume(self, unit: UnitOfWork, challenge: bytes, holder: Principal) -> None:
         if find_session(unit, "challenge", challenge.decode()) is not None:
-            raise Unauthenticated("this answer of a passkey was used already", code="bad_passkey")
+            raise UnauthenticatedError("this answer of a passkey was used already", code="bad_passkey")
         now_unix_s = self.clock.now_unix_s()
         met = Principal(holder.name, holder.role, now_unix_s + CHALLENGE_S)
-        keep_session(unit, "challenge", challenge.decode(), met, now_unix_s)
+        store_session(unit, "challenge", challenge.decode(), met, now_unix_s)
 
     def _expected(self, challenge: bytes) -> dict[str, Any]:
         return {
@@ -189,6 +194,6 @@ class PasskeyService:
         return f"passkey:{challenge_key(self.database)}"
 
 
-def _as_address(person: int) -> str:
+def _as_address(user: int) -> str:
     """A challenge has room for whom it is for in the form of an address."""
-    return to_checksum_address(person.to_bytes(20, "big"))
+    return to_checksum_address(user.to_bytes(20, "big"))

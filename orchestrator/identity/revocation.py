@@ -11,18 +11,18 @@ from sqlalchemy import Text, cast, delete, select
 
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
-from orchestrator.common.errors import NotAllowed, Unauthenticated
+from orchestrator.common.errors import NotAllowedError, UnauthenticatedError
 from orchestrator.database import UnitOfWork
 from orchestrator.database.base import all_tables
-from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord, TokenRecord
+from orchestrator.identity.tables import PasskeyRecord, SessionRecord, TokenRecord, UserRecord
 from orchestrator.web.access.principal import Principal
 
-Issuer = TokenRecord | SessionRecord | PasskeyRecord | PersonRecord
+Issuer = TokenRecord | SessionRecord | PasskeyRecord | UserRecord
 _KINDS: dict[type[Issuer], str] = {
     TokenRecord: "token",
     SessionRecord: "session",
     PasskeyRecord: "passkey",
-    PersonRecord: "person",
+    UserRecord: "user",
 }
 
 
@@ -88,7 +88,7 @@ def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
     """
     state = None if node is None else unit[ProjectionRepository].node(node)
     if state is not None and not state.admitted:
-        raise NotAllowed(
+        raise NotAllowedError(
             f"the council has dismissed the node {node}; it has no access until it is admitted again",
             code="node_dismissed",
         )
@@ -109,15 +109,17 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
     elif caller.token is not None:
         sources.append(unit.get(TokenRecord, caller.token))
     is_valid = not sources or bool(filter_valid(unit, [caller], now_unix_s))
-    if caller.person is not None:
-        sources.append(unit.get(PersonRecord, caller.person))
+    if caller.user is not None:
+        sources.append(unit.get(UserRecord, caller.user))
     if caller.passkey is not None:
         sources.append(unit.get(PasskeyRecord, caller.passkey))
     if not is_valid or None in sources:
-        raise Unauthenticated("your token or session has expired, or was revoked or replaced; sign in again")
+        raise UnauthenticatedError(
+            "your token or session has expired, or was revoked or replaced; sign in again"
+        )
     labels: set[str] = set()
     for source in (each for each in sources if each is not None):
-        labels |= {label(source), *(() if isinstance(source, PersonRecord) else source.issuers)}
+        labels |= {label(source), *(() if isinstance(source, UserRecord) else source.issuers)}
     return _drop_missing(unit, labels)
 
 
@@ -142,7 +144,7 @@ def load_own_sign_in(unit: UnitOfWork, caller: Principal) -> list[Issuer]:
 
 
 def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Delete a credential or a person, and every credential derived from it.
+    """Delete a credential or a user, and every credential derived from it.
 
     Args:
         unit: A writing transaction.
@@ -169,14 +171,14 @@ def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer]
                 if table is TokenRecord.__table__:
                     # Rotation gives a token issuers that its earlier descendants do not list.
                     pending += (f"{_KINDS[TokenRecord]}:{each}" for each in deleted)
-    if isinstance(record, PersonRecord):
+    if isinstance(record, UserRecord):
         unit.expire(record, ["passkeys"])
 
 
 def revoke_node(unit: UnitOfWork, node: str) -> None:
     """Revoke all credentials of a dismissed network, so that admitting it again revives none of them."""
-    for person in unit.scalars(select(PersonRecord).filter_by(node=node)).all():
-        revoke_derived(unit, person)
+    for user in unit.scalars(select(UserRecord).filter_by(node=node)).all():
+        revoke_derived(unit, user)
     # An operator creates tokens of its own node only, and a token's sessions are deleted with it.
     unit.execute(delete(TokenRecord).filter_by(node=node))
 

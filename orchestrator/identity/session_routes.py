@@ -9,7 +9,7 @@ from contracts.api.base import ListPage
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
@@ -23,7 +23,7 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 @router.get("/v1/sessions")
 def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionResponse]:
     """The browsers that are signed in, by number; a session that a token opened names it."""
-    return _SESSIONS.answer(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
+    return _SESSIONS.to_response(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
 
 
 @router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)
@@ -34,10 +34,10 @@ def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> N
 
 @router.post(
     "/dashboard/tickets",
-    operation_id="createDashboardTicket",
+    operation_id="create_ticket",
     status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(holds_a_secret)],
+    dependencies=[Depends(mark_no_store)],
 )
 def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketResponse:
     """Make a single-use link that signs a browser in to the dashboard."""
-    return services[SessionService].link(caller)
+    return services[SessionService].create_link(caller)

@@ -13,7 +13,7 @@ from sqlalchemy import delete, select
 
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound, Unauthenticated
+from orchestrator.common.errors import NotFoundError, UnauthenticatedError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
@@ -43,10 +43,10 @@ class SessionService:
         with self.database.write() as unit:
             revocation.require_not_dismissed(unit, holder.node)
             issuers = revocation.collect_issuers(unit, holder, now_unix_s)
-            keep_session(unit, "session", secret, holder, now_unix_s, issuers)
+            store_session(unit, "session", secret, holder, now_unix_s, issuers)
         return secret
 
-    def link(self, caller: Principal) -> TicketResponse:
+    def create_link(self, caller: Principal) -> TicketResponse:
         """Create a sign-in link for the caller. Raises Unauthenticated."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -70,7 +70,7 @@ class SessionService:
             record = self._load_ticket(unit, ticket)
             identify(record.name, record.role)
             unit.delete(record)
-            keep_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
+            store_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
         return secret
 
     def _load_ticket(self, unit: UnitOfWork, ticket: str) -> SessionRecord:
@@ -80,12 +80,12 @@ class SessionService:
             or now_unix_s >= record.opened_unix_s + TICKET_S
             or not revocation.filter_valid(unit, [_holder(record)], now_unix_s)
         ):
-            raise Unauthenticated(
+            raise UnauthenticatedError(
                 "this sign-in link was used already, was revoked, or has expired; ask for a new one"
             )
         return record
 
-    def holder_of(self, secret: str | None) -> Principal | None:
+    def authenticate(self, secret: str | None) -> Principal | None:
         """The session behind a cookie, or None when there is no valid one."""
         if not secret:
             return None
@@ -109,14 +109,14 @@ class SessionService:
         query = select(SessionRecord).filter_by(kind="session").where(is_open)
         with self.database.read() as unit:
             page = unit.page(query, SessionRecord.id, after, limit)
-        return page.shown_as(lambda record: SessionResponse.from_source(record, session=record.id))
+        return page.map(lambda record: SessionResponse.from_source(record, session=record.id))
 
     def end(self, session: int) -> None:
         """Revoke a session and every credential that was created in it. Raises NotFound."""
         with self.database.write() as unit:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
-                raise NotFound(f"there is no session {session}")
+                raise NotFoundError(f"there is no session {session}")
             revocation.revoke(unit, record)
 
     def close(self, secret: str) -> None:
@@ -134,11 +134,11 @@ def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequ
     revocation.require_not_dismissed(unit, holder.node)
     ticket = secrets.token_urlsafe(32)
     # Kept until the end of the session that it may open: that end is bound to the token's own.
-    keep_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
+    store_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
     return TicketResponse(url=f"/login?ticket={ticket}", ttl_s=TICKET_S)
 
 
-def keep_session(
+def store_session(
     unit: UnitOfWork,
     kind: SessionKind,
     secret: str,
@@ -156,7 +156,7 @@ def keep_session(
         operations=None if holder.operations is None else sorted(holder.operations),
         token=holder.token,
         opened_unix_s=now_unix_s,
-        person=holder.person,
+        user=holder.user,
         passkey=holder.passkey,
         issuers=[*issuers],
         expires_unix_s=min(now_unix_s + SESSION_S, holder.expires_unix_s),
@@ -173,7 +173,7 @@ def find_session(unit: UnitOfWork, kind: SessionKind, secret: str) -> SessionRec
 def _holder(record: SessionRecord) -> Principal:
     return replace(
         record.holder(record.token),
-        person=record.person,
+        user=record.user,
         signed_in_unix_s=record.opened_unix_s,
         session=record.id,
         passkey=record.passkey,

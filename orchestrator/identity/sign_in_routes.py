@@ -30,12 +30,12 @@ class SignInRequest(Body):
 
 
 @router.post("/challenges", status_code=HTTPStatus.CREATED, responses={403: {}, 404: {}})
-def create_challenge(order: ChallengeRequest, services: ServicesOfApp) -> ChallengeResponse:
+def create_challenge(request: ChallengeRequest, services: ServicesOfApp) -> ChallengeResponse:
     """Ask for a text that the node's signing key has to sign within five minutes."""
-    return ChallengeResponse.model_validate(services[NodeSignInService].challenge(order.node))
+    return ChallengeResponse.model_validate(services[NodeSignInService].challenge(request.node))
 
 
 @router.post("/tokens", status_code=HTTPStatus.CREATED, responses={403: {}})
-def sign_in_node(answer: SignInRequest, services: ServicesOfApp) -> TokenSecretResponse:
+def sign_in_node(request: SignInRequest, services: ServicesOfApp) -> TokenSecretResponse:
     """Exchange a signed challenge for an operator's token that lasts an hour. A challenge works once."""
-    return services[NodeSignInService].redeem(answer.nonce, answer.signature)
+    return services[NodeSignInService].redeem(request.nonce, request.signature)

@@ -10,11 +10,11 @@ from pydantic import TypeAdapter
 
 from contracts.api.identity import Role
 from contracts.protocol.messages import Address
-from orchestrator.common.errors import NotAllowed
+from orchestrator.common.errors import NotAllowedError
 
 
 @dataclass(frozen=True)
-class Attempt:
+class OidcAttempt:
     """One browser's attempt to sign in: everything follows from a secret that only this browser has."""
 
     state: str
@@ -22,7 +22,7 @@ class Attempt:
     verifier: str
 
     @classmethod
-    def of(cls, secret: str) -> Self:
+    def from_secret(cls, secret: str) -> Self:
         """The attempt of a secret of 256 random bits; none of its parts tells the secret or another part."""
         state, nonce, verifier = (
             sha256(f"{part}:{secret}".encode()).hexdigest() for part in ("state", "nonce", "verifier")
@@ -31,7 +31,7 @@ class Attempt:
 
 
 @dataclass(frozen=True)
-class Person:
+class OidcIdentity:
     """Somebody whom the provider knows; ``values`` are those of the claim that roles are read from."""
 
     subject: str
@@ -58,12 +58,12 @@ class RoleMap:
         """From ``{"group": "admin", "other": "operator:0x…"}``. Raises ValueError."""
         return cls(tuple((value, _grant(text)) for value, text in mapping.items()))
 
-    def grant_for(self, person: Person) -> RoleGrant:
-        """The person's role. Raises NotAllowed without one."""
+    def grant_for(self, identity: OidcIdentity) -> RoleGrant:
+        """The user's role. Raises NotAllowed without one."""
         for value, grant in self.grants:
-            if value in person.values:
+            if value in identity.values:
                 return grant
-        raise NotAllowed("your account has no role at this hub; ask the consortium's admin for a group")
+        raise NotAllowedError("your account has no role at this hub; ask the consortium's admin for a group")
 
 
 _OPERATOR = re.compile(r"operator:(0x[0-9a-fA-F]{40})")

@@ -1,4 +1,4 @@
-"""The tables of credentials: hashes of tokens and sessions; people, and their passkeys."""
+"""The tables of credentials: hashes of tokens and sessions; users, and their passkeys."""
 
 from typing import Literal
 
@@ -66,8 +66,8 @@ class SessionRecord(_Credential):
     kind: Mapped[SessionKind] = mapped_column(String(10))
     token: Mapped[int | None] = mapped_column(ForeignKey("api_tokens.id", ondelete="CASCADE"), index=True)
     opened_unix_s: Mapped[int] = mapped_column(default=0)
-    person: Mapped[int | None] = mapped_column(
-        ForeignKey("people.id", ondelete="CASCADE"), index=True, default=None
+    user: Mapped[int | None] = mapped_column(
+        ForeignKey("users.id", ondelete="CASCADE"), index=True, default=None
     )
     passkey: Mapped[int | None] = mapped_column(default=None)
 
@@ -78,7 +78,7 @@ class PasskeyRecord(DerivedRecord):
     __tablename__ = "passkeys"
     __table_args__ = _UNIQUE_IDS
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
-    person: Mapped[int] = mapped_column(ForeignKey("people.id", ondelete="CASCADE"), index=True)
+    user: Mapped[int] = mapped_column(ForeignKey("users.id", ondelete="CASCADE"), index=True)
     name: Mapped[str] = mapped_column(String(100))
     credential: Mapped[bytes] = mapped_column(LargeBinary, unique=True)
     public_key: Mapped[bytes] = mapped_column(LargeBinary)
@@ -87,14 +87,14 @@ class PasskeyRecord(DerivedRecord):
     used_unix_s: Mapped[int | None] = mapped_column(default=None)
 
 
-class PersonRecord(Record):
+class UserRecord(Record):
     """Somebody with a name. ``subject`` tells them apart: the identity provider's, or else their name."""
 
-    __tablename__ = "people"
+    __tablename__ = "users"
     # A number is never given twice: passkeys carry it.
-    __table_args__ = (UniqueConstraint("way", "subject", name="uq_people"), _UNIQUE_IDS)
+    __table_args__ = (UniqueConstraint("sign_in_method", "subject", name="uq_users"), _UNIQUE_IDS)
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
-    way: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
+    sign_in_method: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
     subject: Mapped[str] = mapped_column(String(255))
     name: Mapped[str] = mapped_column(String(100))
     role: Mapped[Role] = mapped_column(String(20))
@@ -104,10 +104,10 @@ class PersonRecord(Record):
         lazy="selectin", cascade="all, delete-orphan", order_by=PasskeyRecord.id, init=False
     )
 
-    def holder(self, came_by: str, expires_unix_s: int) -> Principal:
+    def holder(self, method: str, expires_unix_s: int) -> Principal:
         """Who this is for a session; pages and the audit log say how they came."""
-        name = f"{self.name[:80]} ({came_by})"
-        return Principal(name, self.role, expires_unix_s, self.node, person=self.id)
+        name = f"{self.name[:80]} ({method})"
+        return Principal(name, self.role, expires_unix_s, self.node, user=self.id)
 
 
 class ChallengeKeyRow(Base):

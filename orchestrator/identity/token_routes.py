@@ -7,16 +7,16 @@ from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
 from contracts.api.identity import TokenResponse, TokenSecretResponse
-from orchestrator.identity.tokens import TokenOrder, TokenService
+from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=AuthenticatedRoute)
 
 _TOKENS = Listing("tokens", (int,))
-_SECRET = [Depends(holds_a_secret)]
+_SECRET = [Depends(mark_no_store)]
 
 TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's number, as listed")]
 
@@ -24,13 +24,13 @@ TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's num
 @router.get("")
 def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenResponse]:
     """All tokens that have not been revoked, oldest first; an operator sees those of its own node."""
-    return _TOKENS.answer(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
+    return _TOKENS.to_response(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_token(order: TokenOrder, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
+def create_token(request: TokenCreateRequest, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
     """Make a token. It cannot have more rights than the one that asks for it."""
-    return services[TokenService].create(caller, order)
+    return services[TokenService].create(caller, request)
 
 
 @router.get("/current")

@@ -22,24 +22,24 @@ from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
+from orchestrator.common.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import attempt_here, attempting
+from orchestrator.web.access.audit_context import audit_as, build_local_context
 from orchestrator.web.access.principal import GRANT, Principal
 from orchestrator.web.bodies import Body
 
 DEFAULT_LIFETIME_S = 90 * 86_400
-LONGEST_LIFETIME_S = 366 * 86_400
+MAX_LIFETIME_S = 366 * 86_400
 _PREFIX = "collegium_"
 _TOKEN_BYTES = 32
-MAX_TOKENS_OF_A_NODE = 100
+MAX_TOKENS_PER_NODE = 100
 """Of those that its operators made, and of those that came from signing in."""
 BY_KEY = "sign-in by key"
-_MAX_AT_A_TIME = 100
+_MAX_BATCH_SIZE = 100
 """Tokens that are looked up together."""
 
 
@@ -48,7 +48,7 @@ _MAX_OPERATIONS = 200
 OperationId = Annotated[str, Field(max_length=80)]
 
 
-class TokenOrder(Body):
+class TokenCreateRequest(Body):
     """A token to be made. ``operations`` narrows it to some of its role's; left out, it may all of them."""
 
     model_config = ConfigDict(
@@ -68,7 +68,7 @@ class TokenOrder(Body):
     operations: Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MAX_OPERATIONS)] | None = (
         None
     )
-    ttl_s: Annotated[StrictInteger, Field(ge=60, le=LONGEST_LIFETIME_S)] = DEFAULT_LIFETIME_S
+    ttl_s: Annotated[StrictInteger, Field(ge=60, le=MAX_LIFETIME_S)] = DEFAULT_LIFETIME_S
 
 
 @dataclass(frozen=True)
@@ -79,18 +79,18 @@ class TokenService:
     clock: Clock
 
     @cached_property
-    def _shown(self) -> Batcher[str, Principal | None]:
-        return Batcher(self._authenticate_all, _MAX_AT_A_TIME)
+    def _lookups(self) -> Batcher[str, Principal | None]:
+        return Batcher(self._authenticate_all, _MAX_BATCH_SIZE)
 
     def issue(self, role: Role, name: str, expires_unix_s: int | None = None, node: str | None = None) -> str:
         """A new token's secret, for whoever holds the database itself."""
         ttl_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
-        request = TokenOrder.model_construct(name=name, role=role, node=node, ttl_s=ttl_s)
-        _require_sense(request)
+        request = TokenCreateRequest.model_construct(name=name, role=role, node=node, ttl_s=ttl_s)
+        _validate_request(request)
         with self.database.write() as unit:
             return self.add(unit, request, issued_by="the hub").secret
 
-    def create(self, caller: Principal, request: TokenOrder) -> TokenSecretResponse:
+    def create(self, caller: Principal, request: TokenCreateRequest) -> TokenSecretResponse:
         """A new token in the name of ``caller``.
 
         Raises:
@@ -101,7 +101,7 @@ class TokenService:
             Conflict: the node has as many tokens as it may.
         """
         permissions.require_fresh(caller, self.clock.now_unix_s())
-        _require_sense(request)
+        _validate_request(request)
         _require_within(caller, request.role, request.node, request.operations)
         _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
         with self.database.write() as unit:
@@ -111,29 +111,29 @@ class TokenService:
             signer = None if caller.node is None else unit.get_one(TokenRecord, caller.token).signer
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
-            if len(made) >= MAX_TOKENS_OF_A_NODE:
-                raise Conflict(f"your node has {len(made)} tokens already; revoke one first")
+            if len(made) >= MAX_TOKENS_PER_NODE:
+                raise ConflictError(f"your node has {len(made)} tokens already; revoke one first")
             return self.add(unit, request, issued_by=caller.name, signer=signer, issuers=issuers)
 
     def list(
-        self, caller: Principal, after: Key | None, limit: int, *, only_made: bool = False
+        self, caller: Principal, after: Key | None, limit: int, *, only_manual: bool = False
     ) -> Page[TokenResponse]:
         """The tokens, oldest first; an operator's are those of its node.
 
-        ``only_made`` leaves out those that nodes get by themselves, for an hour or a round.
+        ``only_manual`` leaves out those that nodes get by themselves, for an hour or a round.
         """
         query = select(TokenRecord)
-        if only_made:
+        if only_manual:
             query = query.where(TokenRecord.issued_by != BY_KEY, TokenRecord.name != GRANT)
         if caller.role == "operator":
             query = query.filter_by(node=caller.node).where(TokenRecord.name != GRANT)
         with self.database.read() as unit:
-            return unit.page(query, TokenRecord.id, after, limit).shown_as(_answer)
+            return unit.page(query, TokenRecord.id, after, limit).map(_response)
 
     def current(self, caller: Principal) -> TokenResponse:
         """The token that the caller showed. Raises NotFound when it was none."""
         with self.database.read() as unit:
-            return _answer(_owned(unit, caller, caller.token))
+            return _response(_owned(unit, caller, caller.token))
 
     def rotate(self, caller: Principal, token: int) -> TokenSecretResponse:
         """A new secret for a token, for as long again; the old one is worthless from now on.
@@ -153,7 +153,7 @@ class TokenService:
             issuers = self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
             if record.signer is not None:
-                raise NotAllowed("this token came from signing in with a key: sign in again")
+                raise NotAllowedError("this token came from signing in with a key: sign in again")
             lifetime_s = record.expires_unix_s - record.created_unix_s
             if record.id != caller.token:
                 _require_within(caller, record.role, record.node, record.operations)
@@ -164,7 +164,7 @@ class TokenService:
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))
-        return TokenSecretResponse.from_source(_answer(record), secret=secret)
+        return TokenSecretResponse.from_source(_response(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
         """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
@@ -178,7 +178,7 @@ class TokenService:
 
         The lookup is by the hash of 256 random bits, so what its timing tells is of no use to a guesser.
         """
-        return self._shown.ask(_hash(token))
+        return self._lookups.submit(_hash(token))
 
     def _authenticate_all(self, token_hashes: Sequence[str]) -> Sequence[Principal | None]:
         now_unix_s = self.clock.now_unix_s()
@@ -201,21 +201,21 @@ class TokenService:
     def _authorize_change(self, unit: UnitOfWork, caller: Principal) -> Sequence[str]:
         """Check the caller inside the transaction that changes tokens; return the issuers of the result."""
         if caller.signed_in_unix_s is not None and caller.role != "admin":
-            raise NotAllowed("in the dashboard only an admin changes tokens; use `collegium tokens`")
+            raise NotAllowedError("in the dashboard only an admin changes tokens; use `collegium tokens`")
         return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
     def issue_to_signer(self, node: str, signer: str, ttl_s: int) -> TokenSecretResponse:
         """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
-        request = TokenOrder(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
+        request = TokenCreateRequest(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
         with self.database.write() as unit:
             revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
             # The oldest make room: whoever has the key always gets in.
-            for token in _of_node(unit, node, by_key=True)[:-MAX_TOKENS_OF_A_NODE]:
+            for token in _of_node(unit, node, by_key=True)[:-MAX_TOKENS_PER_NODE]:
                 unit.delete(token)
             return issued
 
-    def keep_coordinator(self, file: Path) -> None:
+    def renew_coordinator_token(self, file: Path) -> None:
         """See to it that a file holds a coordinator's token that lasts for weeks. Raises OSError.
 
         The one before ends by itself, because a coordinator may be at work with it. The group of the file's
@@ -223,14 +223,17 @@ class TokenService:
         """
         holder = self.authenticate(file.read_text(errors="replace").strip()) if file.exists() else None
         if holder is None or holder.expires_unix_s < self.clock.now_unix_s() + DEFAULT_LIFETIME_S // 2:
-            with attempting(attempt_here("renew_coordinator")), atomic_writer(file, is_private=True) as new:
+            with (
+                audit_as(build_local_context("renew_coordinator")),
+                atomic_writer(file, is_private=True) as new,
+            ):
                 os.fchmod(new.fileno(), 0o640)
                 new.write(f"{self.issue('coordinator', 'coordinator')}\n".encode())
 
     def add(
         self,
         unit: UnitOfWork,
-        request: TokenOrder,
+        request: TokenCreateRequest,
         issued_by: str,
         signer: str | None = None,
         issuers: Sequence[str] = (),
@@ -252,13 +255,13 @@ class TokenService:
         remove_expired(unit, TokenRecord, now_unix_s)
         unit.add(new)
         unit.flush()
-        return TokenSecretResponse.from_source(_answer(new), secret=secret)
+        return TokenSecretResponse.from_source(_response(new), secret=secret)
 
 
 def _of_node(unit: UnitOfWork, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
     """A node's tokens that came from signing in, or the others, oldest first."""
     query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
-    found = unit.scalars(query.limit(3 * MAX_TOKENS_OF_A_NODE))
+    found = unit.scalars(query.limit(3 * MAX_TOKENS_PER_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
 
 
@@ -269,10 +272,10 @@ def _owned(unit: UnitOfWork, caller: Principal, token: int | None) -> TokenRecor
         if caller.role == "admin" or record.id == caller.token or is_of_its_node:
             return record
     # In the same words as for a number that was never given: whose tokens there are is not told.
-    raise NotFound(f"there is no token {token}")
+    raise NotFoundError(f"there is no token {token}")
 
 
-def _answer(record: TokenRecord) -> TokenResponse:
+def _response(record: TokenRecord) -> TokenResponse:
     return TokenResponse.from_source(record, token=record.id)
 
 
@@ -281,31 +284,31 @@ def _require_within(
 ) -> None:
     """Raises NotAllowed unless such a token has no right that the caller lacks."""
     if caller.role != "admin" and (role != caller.role or node != caller.node):
-        raise NotAllowed("you can make tokens of your own role and node only")
+        raise NotAllowedError("you can make tokens of your own role and node only")
     if caller.role == "admin" and caller.operations is None:
         # Also of what only a network's operator may do, and an admin not.
         return
-    wanted = permissions.operations_of(role) if operations is None else frozenset(operations)
-    owned = permissions.operations_of(caller.role) if caller.operations is None else caller.operations
+    wanted = permissions.list_operations(role) if operations is None else frozenset(operations)
+    owned = permissions.list_operations(caller.role) if caller.operations is None else caller.operations
     if more := wanted - owned:
-        raise NotAllowed(f"the token would have rights that yours has not: {', '.join(sorted(more))}")
+        raise NotAllowedError(f"the token would have rights that yours has not: {', '.join(sorted(more))}")
 
 
-def _require_no_longer(caller: Principal, ends_unix_s: int) -> None:
+def _require_no_longer(caller: Principal, expires_unix_s: int) -> None:
     """Raises NotAllowed when somebody who is no admin would get a token that outlives their own."""
-    if caller.role != "admin" and ends_unix_s > caller.expires_unix_s:
-        raise NotAllowed("a token that you make or replace ends with your own at the latest")
+    if caller.role != "admin" and expires_unix_s > caller.expires_unix_s:
+        raise NotAllowedError("a token that you make or replace ends with your own at the latest")
 
 
-def _require_sense(request: TokenOrder) -> None:
+def _validate_request(request: TokenCreateRequest) -> None:
     if request.name in (BY_KEY, GRANT):
         raise UnprocessableError(f"no token may be named {request.name!r}")
     if (request.role == "operator") != (request.node is not None):
         raise UnprocessableError("an operator's token names its node, and no other token names one")
-    if request.ttl_s > LONGEST_LIFETIME_S:
-        raise UnprocessableError(f"a token lasts at most {LONGEST_LIFETIME_S} s")
+    if request.ttl_s > MAX_LIFETIME_S:
+        raise UnprocessableError(f"a token lasts at most {MAX_LIFETIME_S} s")
     if request.operations is not None:
-        unknown = set(request.operations) - permissions.operations_of(request.role)
+        unknown = set(request.operations) - permissions.list_operations(request.role)
         if unknown or not request.operations:
             named = ", ".join(sorted(unknown)) or "none at all"
             raise UnprocessableError(f"operations that the role {request.role} does not have: {named}")

@@ -6,47 +6,47 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 
 from contracts.api.base import ListPage
-from contracts.api.identity import PersonResponse, TicketResponse
-from orchestrator.identity.users import PeopleService, PersonOrder
+from contracts.api.identity import TicketResponse, UserResponse
+from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
-router = APIRouter(prefix="/v1/people", tags=["people"], route_class=AuthenticatedRoute)
+router = APIRouter(prefix="/v1/users", tags=["users"], route_class=AuthenticatedRoute)
 
-_PEOPLE = Listing("people", (int,))
+_USERS = Listing("users", (int,))
 Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as listed")]
 
 
 @router.get("")
-def list_people(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[PersonResponse]:
+def list_users(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[UserResponse]:
     """Who may sign in with a passkey, and who has come by the identity provider; oldest first."""
-    return _PEOPLE.answer(services[PeopleService].list(paging.after(_PEOPLE), paging.limit))
+    return _USERS.to_response(services[UserService].list(paging.after(_USERS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, responses={404: {}})
-def add_person(order: PersonOrder, services: ServicesOfApp, caller: Caller) -> PersonResponse:
+def create_user(request: UserCreateRequest, services: ServicesOfApp, caller: Caller) -> UserResponse:
     """Add somebody who is to sign in with a passkey. They need a link to make it."""
-    return services[PeopleService].add(caller, order)
+    return services[UserService].add(caller, request)
 
 
-@router.post("/{person}/links", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
-def create_person_link(person: Number, services: ServicesOfApp, caller: Caller) -> TicketResponse:
+@router.post("/{user}/links", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
+def create_user_link(user: Number, services: ServicesOfApp, caller: Caller) -> TicketResponse:
     """Make a single-use link that signs somebody in, so that they can make a passkey."""
-    return services[PeopleService].link(caller, person)
+    return services[UserService].create_link(caller, user)
 
 
-@router.delete("/{person}", status_code=HTTPStatus.NO_CONTENT)
-def remove_person(person: Number, services: ServicesOfApp, caller: Caller) -> None:
-    """Remove a person, and revoke every credential that they hold or created.
+@router.delete("/{user}", status_code=HTTPStatus.NO_CONTENT)
+def delete_user(user: Number, services: ServicesOfApp, caller: Caller) -> None:
+    """Remove a user, and revoke every credential that they hold or created.
 
-    A person whom the identity provider still gives a role can sign in again.
+    A user whom the identity provider still gives a role can sign in again.
     """
-    services[PeopleService].remove(caller, person)
+    services[UserService].remove(caller, user)
 
 
-@router.delete("/{person}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
-def remove_passkey(person: Number, passkey: Number, services: ServicesOfApp, caller: Caller) -> None:
-    """Revoke a passkey and every credential derived from it. Only an admin removes other people's."""
-    services[PeopleService].remove_passkey(caller, person, passkey)
+@router.delete("/{user}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
+def remove_passkey(user: Number, passkey: Number, services: ServicesOfApp, caller: Caller) -> None:
+    """Revoke a passkey and every credential derived from it. Only an admin removes other users's."""
+    services[UserService].remove_passkey(caller, user, passkey)

@@ -1,4 +1,4 @@
-"""The people who come to the dashboard under their own name: by the identity provider, or by a passkey."""
+"""The users who come to the dashboard under their own name: by the identity provider, or by a passkey."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -7,152 +7,156 @@ from typing import Annotated, Literal
 from pydantic import Field
 from sqlalchemy import delete, select
 
-from contracts.api.identity import PersonResponse, TicketResponse
+from contracts.api.identity import TicketResponse, UserResponse
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotAllowed, NotFound, UnprocessableError
+from orchestrator.common.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
-from orchestrator.identity.single_sign_on import Person, RoleGrant
-from orchestrator.identity.tables import PasskeyRecord, PersonRecord, SessionRecord
+from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
+from orchestrator.identity.tables import PasskeyRecord, SessionRecord, UserRecord
 from orchestrator.web.access import permissions
 from orchestrator.web.access.audit_context import identify
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 
-MAX_PEOPLE = 1_000
+MAX_USERS = 1_000
 """With passkeys. The identity provider's are as many as it lets in."""
 _LETTERS = "A-Za-z0-9À-ÖØ-öø-ž"
-PersonName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
+UserName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
 """Latin letters only: in the audit log, another script's could look like somebody else's name."""
 
 
-class PersonOrder(Body):
+class UserCreateRequest(Body):
     """Somebody who is to sign in with a passkey. An operator names a node, and nobody else does."""
 
-    name: PersonName
+    name: UserName
     role: Literal["admin", "operator", "auditor"]
     node: Address | None = None
 
 
 @dataclass(frozen=True)
-class PeopleService:
-    """Adds, lists and removes people, and makes the links by which they get a passkey."""
+class UserService:
+    """Adds, lists and removes users, and makes the links by which they get a passkey."""
 
     database: Database
     clock: Clock
 
-    def add(self, caller: Principal, order: PersonOrder) -> PersonResponse:
-        """A new person without a passkey. Raises NotAllowed, UnprocessableError, NotFound, Conflict."""
+    def add(self, caller: Principal, request: UserCreateRequest) -> UserResponse:
+        """A new user without a passkey. Raises NotAllowed, UnprocessableError, NotFound, Conflict."""
         self._require_trust(caller)
-        if (order.role == "operator") != (order.node is not None):
+        if (request.role == "operator") != (request.node is not None):
             raise UnprocessableError("an operator names a node, and nobody else names one")
         with self.database.write() as unit:
-            if order.node is not None:
-                require_node(unit, order.node)
-            if _named(unit, order.name) is not None:
-                raise Conflict(f"somebody is named {order.name!r} already", code="name_taken")
-            if unit.count(PersonRecord, PersonRecord.way == "passkey") >= MAX_PEOPLE:
-                raise Conflict(f"the hub keeps {MAX_PEOPLE} people; remove some, or use single sign-on")
-            unit.add(record := PersonRecord("passkey", order.name, order.name, order.role, order.node))
+            if request.node is not None:
+                require_node(unit, request.node)
+            if _named(unit, request.name) is not None:
+                raise ConflictError(f"somebody is named {request.name!r} already", code="name_taken")
+            if unit.count(UserRecord, UserRecord.sign_in_method == "passkey") >= MAX_USERS:
+                raise ConflictError(f"the hub keeps {MAX_USERS} users; remove some, or use single sign-on")
+            unit.add(record := UserRecord("passkey", request.name, request.name, request.role, request.node))
             unit.flush()
             unit.refresh(record)
-            return _answer(record)
+            return _response(record)
 
-    def list(self, after: Key | None, limit: int) -> Page[PersonResponse]:
+    def list(self, after: Key | None, limit: int) -> Page[UserResponse]:
         """Everybody, oldest first."""
         with self.database.read() as unit:
-            return unit.page(select(PersonRecord), PersonRecord.id, after, limit).shown_as(_answer)
+            return unit.page(select(UserRecord), UserRecord.id, after, limit).map(_response)
 
-    def get(self, person: int) -> PersonResponse:
-        """One person. Raises NotFound."""
+    def get(self, user: int) -> UserResponse:
+        """One user. Raises NotFound."""
         with self.database.read() as unit:
-            return _answer(_person(unit, person))
+            return _response(_load_user(unit, user))
 
-    def remove(self, caller: Principal, person: int) -> None:
-        """Remove a person, and revoke every credential that they hold or created. Raises NotFound."""
+    def remove(self, caller: Principal, user: int) -> None:
+        """Remove a user, and revoke every credential that they hold or created. Raises NotFound."""
         with self.database.write() as unit:
-            keep = [] if caller.person == person else revocation.load_own_sign_in(unit, caller)
-            revocation.revoke(unit, _person(unit, person), keep=keep)
+            keep = [] if caller.user == user else revocation.load_own_sign_in(unit, caller)
+            revocation.revoke(unit, _load_user(unit, user), keep=keep)
 
-    def remove_passkey(self, caller: Principal, person: int, passkey: int) -> None:
+    def remove_passkey(self, caller: Principal, user: int, passkey: int) -> None:
         """Revoke a passkey and everything derived from it: one's own, or as an admin anybody's.
 
-        All of the person's sessions end, except the caller's.
+        All of the user's sessions end, except the caller's.
 
         Raises:
             NotFound: There is no such passkey, or none that the caller may remove.
         """
         with self.database.write() as unit:
             record = unit.get(PasskeyRecord, passkey)
-            is_meant = record is not None and record.person == person
-            if record is None or not is_meant or (caller.role != "admin" and caller.person != person):
-                raise NotFound(f"there is no passkey {passkey}")
+            is_meant = record is not None and record.user == user
+            if record is None or not is_meant or (caller.role != "admin" and caller.user != user):
+                raise NotFoundError(f"there is no passkey {passkey}")
             keep = revocation.load_own_sign_in(unit, caller)
-            own = unit.get(SessionRecord, caller.session) if caller.person == person else None
+            own = unit.get(SessionRecord, caller.session) if caller.user == user else None
             if own is not None:
                 # Replacing a passkey: sign in with the old one, add the new one, remove the old one.
-                passkeys = _person(unit, person).passkeys
+                passkeys = _load_user(unit, user).passkeys
                 keep += [own, *(each for each in passkeys if revocation.label(own) in each.issuers)]
                 own.passkey = None if own.passkey == passkey else own.passkey
             revocation.revoke(unit, record, keep=keep)
-            sessions = delete(SessionRecord).filter_by(person=person)
+            sessions = delete(SessionRecord).filter_by(user=user)
             unit.execute(sessions if own is None else sessions.where(SessionRecord.id != own.id))
 
-    def link(self, caller: Principal, person: int) -> TicketResponse:
-        """Create a link that signs a person in once, to register a passkey.
+    def create_link(self, caller: Principal, user: int) -> TicketResponse:
+        """Create a link that signs a user in once, to register a passkey.
 
         The caller sees the link and could use it, so the session and the passkey are derived from the caller.
 
         Raises:
-            NotAllowed: The caller's sign-in is old, its token narrowed, or the person's network dismissed.
-            NotFound: There is no such person.
-            Conflict: The person signs in at the identity provider.
+            NotAllowed: The caller's sign-in is old, its token narrowed, or the user's network dismissed.
+            NotFound: There is no such user.
+            Conflict: The user signs in at the identity provider.
         """
         self._require_trust(caller)
         with self.database.write() as unit:
-            record = _person(unit, person)
-            if record.way != "passkey":
-                raise Conflict(f"{record.name} signs in at the identity provider, which says who may")
+            record = _load_user(unit, user)
+            if record.sign_in_method != "passkey":
+                raise ConflictError(f"{record.name} signs in at the identity provider, which says who may")
             issuers = revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
             return self._link(unit, record, caller.token, issuers)
 
-    def link_from_here(self, name: str, *, is_new_admin: bool) -> TicketResponse:
+    def create_local_link(self, name: str, *, is_new_admin: bool) -> TicketResponse:
         """The same for whoever holds the database itself. Raises NotFound, Conflict."""
         with self.database.write() as unit:
             record = _named(unit, name)
             if record is None and is_new_admin:
-                unit.add(record := PersonRecord("passkey", name, name, "admin", None))
+                unit.add(record := UserRecord("passkey", name, name, "admin", None))
             if record is None:
-                raise NotFound(f"nobody is named {name!r}; --new-admin makes an admin")
+                raise NotFoundError(f"nobody is named {name!r}; --new-admin makes an admin")
             if is_new_admin and record.role != "admin":
-                raise Conflict(f"{name!r} is an {record.role} already")
+                raise ConflictError(f"{name!r} is an {record.role} already")
             unit.flush()
             return self._link(unit, record, None, ())
 
-    def came_by_provider(self, person: Person, grant: RoleGrant) -> Principal:
+    def record_sso_sign_in(self, user: OidcIdentity, grant: RoleGrant) -> Principal:
         """Note somebody whom the identity provider has just vouched for; who they are for a session.
 
         If their role has changed, the credentials from their earlier role are revoked.
         """
-        name = "".join(filter(str.isprintable, person.name))[:80]
+        name = "".join(filter(str.isprintable, user.name))[:80]
         with self.database.write() as unit:
-            record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
+            record = unit.scalar(
+                select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)
+            )
             if record is not None and (record.role, record.node) != (grant.role, grant.node):
                 revocation.revoke_derived(unit, record)
-            record = record or PersonRecord("provider", person.subject, name, grant.role, grant.node)
+            record = record or UserRecord("provider", user.subject, name, grant.role, grant.node)
             record.name, record.role, record.node = name, grant.role, grant.node
             record.seen_unix_s = self.clock.now_unix_s()
             unit.add(record)
         return record.holder("SSO", self.clock.now_unix_s() + SESSION_S)
 
-    def revoke_provider_access(self, person: Person) -> None:
-        """Revoke the credentials of a person whom the identity provider no longer gives any role."""
+    def revoke_provider_access(self, user: OidcIdentity) -> None:
+        """Revoke the credentials of a user whom the identity provider no longer gives any role."""
         with self.database.write() as unit:
-            record = unit.scalar(select(PersonRecord).filter_by(way="provider", subject=person.subject))
+            record = unit.scalar(
+                select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)
+            )
             if record is not None:
                 identify(record.name, record.role)
                 revocation.revoke(unit, record)
@@ -160,10 +164,12 @@ class PeopleService:
     def _require_trust(self, caller: Principal) -> None:
         permissions.require_fresh(caller, self.clock.now_unix_s())
         if caller.operations is not None:
-            raise NotAllowed("a person has all rights of a role, so a token that was narrowed lets nobody in")
+            raise NotAllowedError(
+                "a user has all rights of a role, so a token that was narrowed lets nobody in"
+            )
 
     def _link(
-        self, unit: UnitOfWork, record: PersonRecord, token: int | None, issuers: Sequence[str]
+        self, unit: UnitOfWork, record: UserRecord, token: int | None, issuers: Sequence[str]
     ) -> TicketResponse:
         """It ends with the token that asked for it, and so does its session."""
         now_unix_s = self.clock.now_unix_s()
@@ -171,16 +177,16 @@ class PeopleService:
         return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.label(record)}))
 
 
-def _named(unit: UnitOfWork, name: str) -> PersonRecord | None:
-    return unit.scalar(select(PersonRecord).filter_by(way="passkey", subject=name))
+def _named(unit: UnitOfWork, name: str) -> UserRecord | None:
+    return unit.scalar(select(UserRecord).filter_by(sign_in_method="passkey", subject=name))
 
 
-def _person(unit: UnitOfWork, person: int) -> PersonRecord:
-    if (record := unit.get(PersonRecord, person)) is None:
-        raise NotFound(f"there is no person {person}")
+def _load_user(unit: UnitOfWork, user: int) -> UserRecord:
+    if (record := unit.get(UserRecord, user)) is None:
+        raise NotFoundError(f"there is no user {user}")
     return record
 
 
-def _answer(record: PersonRecord) -> PersonResponse:
+def _response(record: UserRecord) -> UserResponse:
     passkeys = [{"passkey": each.id, **vars(each)} for each in record.passkeys]
-    return PersonResponse.from_source(record, person=record.id, passkeys=passkeys)
+    return UserResponse.from_source(record, user=record.id, passkeys=passkeys)

@@ -7,8 +7,8 @@ from sqlalchemy.orm import Session
 from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.database.base import all_tables
-from orchestrator.database.engine import open_engine, writing
-from orchestrator.migrations.revision import revision_of, revisions
+from orchestrator.database.engine import open_engine, with_write_lock
+from orchestrator.migrations.revision import read_revision, revisions
 
 _SCRIPTS = "orchestrator:migrations"
 
@@ -19,15 +19,15 @@ def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
     The ``entry`` goes into the audit log with them, if there were any.
 
     Raises:
-        UnknownSchema: nothing was changed.
+        UnknownSchemaError: nothing was changed.
     """
-    engine = open_engine(database_url, is_patient=True)
+    engine = open_engine(database_url, no_timeout=True)
     try:
         # Two that migrate at the same time do so one after the other.
-        with writing(engine).connect() as connection:
+        with with_write_lock(engine).connect() as connection:
             config = alembic_config()
             config.attributes["connection"] = connection
-            before, after = revision_of(connection), revisions()[-1]
+            before, after = read_revision(connection), revisions()[-1]
             if before is None:
                 all_tables().create_all(connection, checkfirst=False)
                 command.stamp(config, after)

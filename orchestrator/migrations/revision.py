@@ -10,7 +10,7 @@ from orchestrator.database.engine import open_engine
 _MIGRATION = re.compile(r"(\d{4})_\w+\.py")
 
 
-class UnknownSchema(Exception):
+class UnknownSchemaError(Exception):
     """No migration of this version leads from the database's schema to the present one."""
 
 
@@ -20,8 +20,8 @@ def revisions() -> list[str]:
     return sorted(found[1] for name in names if (found := _MIGRATION.fullmatch(name)))
 
 
-def revision_of(connection: Connection) -> str | None:
-    """The revision that a database has; None when it was never migrated. Raises UnknownSchema."""
+def read_revision(connection: Connection) -> str | None:
+    """The revision that a database has; None when it was never migrated. Raises UnknownSchemaError."""
     if not inspect(connection).has_table("alembic_version"):
         return None
     revision: str | None = connection.scalar(text("SELECT version_num FROM alembic_version"))
@@ -29,21 +29,21 @@ def revision_of(connection: Connection) -> str | None:
     if revision is None or revision in known:
         return revision
     if revision < known[0]:
-        raise UnknownSchema(
+        raise UnknownSchemaError(
             f"the database has revision {revision}, from before the first release, and cannot be migrated; "
             "name an empty one in database_url and run `collegium hub init`"
         )
-    raise UnknownSchema(
+    raise UnknownSchemaError(
         f"the database has revision {revision}, and this version knows none after {known[-1]}; "
         "install the version that migrated it"
     )
 
 
 def is_migrated(database_url: str) -> bool:
-    """Whether the database has the schema of this version. Raises UnknownSchema."""
+    """Whether the database has the schema of this version. Raises UnknownSchemaError."""
     engine = open_engine(database_url)
     try:
         with engine.connect() as connection:
-            return revision_of(connection) == revisions()[-1]
+            return read_revision(connection) == revisions()[-1]
     finally:
         engine.dispose()

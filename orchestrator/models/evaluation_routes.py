@@ -14,7 +14,7 @@ from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.bodies import Body, Float, WithoutNull
+from orchestrator.web.bodies import Body, Float, NoNullBytes
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
@@ -30,7 +30,7 @@ _Records = Annotated[StrictInteger, Field(ge=1, lt=1 << 63)]
 class StratumRequest(Body):
     """An adapter's result on one stratum of the test set."""
 
-    name: Annotated[str, Field(min_length=1, max_length=200), WithoutNull]
+    name: Annotated[str, Field(min_length=1, max_length=200), NoNullBytes]
     records: _Records
     correct: NonNegativeInt
 
@@ -86,5 +86,5 @@ def list_task_evaluations(
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.database.read() as unit:
         found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)
-    page = Page.of(found, paging.limit, lambda record: (record.round, record.name))
-    return listing.answer(page.shown_as(EvaluationResponse.model_validate))
+    page = Page.from_rows(found, paging.limit, lambda record: (record.round, record.name))
+    return listing.to_response(page.map(EvaluationResponse.model_validate))

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -34,7 +34,7 @@ class EvaluationService:
                 require_round(unit, record.task, record.round)
             others = unit[EvaluationRepository].list_for_round(record.task, record.round)
             if len(others) >= MAX_EVALUATIONS_PER_ROUND and record.name not in {each.name for each in others}:
-                raise Conflict(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
+                raise ConflictError(f"the round has {MAX_EVALUATIONS_PER_ROUND} evaluations already")
             unit.merge(record)
             facts: dict[str, str | int | bool | None] = {
                 "name": record.name,

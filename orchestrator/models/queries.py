@@ -12,7 +12,7 @@ from orchestrator.chain.projection.document_kinds import Label
 from orchestrator.chain.projection.tables import LABELS
 from orchestrator.common.pagination import Key
 from orchestrator.database import Repository
-from orchestrator.database.base import by_bytes
+from orchestrator.database.base import collate_binary
 from orchestrator.models.tables import EvaluationRecord
 
 MAX_RESULTS = 20
@@ -31,7 +31,7 @@ class EvaluationRepository(Repository):
             after: Pagination key `(round, name)` to start after.
             limit: Maximum number of rows; all if None.
         """
-        order = EvaluationRecord.round, by_bytes(self._session, EvaluationRecord.name)
+        order = EvaluationRecord.round, collate_binary(self._session, EvaluationRecord.name)
         query = select(EvaluationRecord).filter_by(task=task).where(tuple_(*order) > (after or (-1, "")))
         return list(self._session.scalars(query.order_by(*order).limit(limit)))
 
@@ -92,7 +92,7 @@ class EvaluationRepository(Repository):
         return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
 
     def _largest_first(self, digests: Collection[str]) -> Select[Any]:
-        record, name = EvaluationRecord, by_bytes(self._session, EvaluationRecord.name)
+        record, name = EvaluationRecord, collate_binary(self._session, EvaluationRecord.name)
         query = select(record).where(record.digest.in_(digests))
         return query.order_by(record.records.desc(), name, record.task, record.round)
 

@@ -30,7 +30,7 @@ def list_models(
     """List the models of final rounds, newest first. Download a model as an artifact, by its digest."""
     listing = Listing(f"models of {task}", (int, int))
     with services.database.read() as unit:
-        return listing.answer(list_newest_models(unit, task, paging.after(listing), paging.limit))
+        return listing.to_response(list_newest_models(unit, task, paging.after(listing), paging.limit))
 
 
 @router.get("/compare")

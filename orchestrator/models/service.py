@@ -25,7 +25,7 @@ from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.models.queries import EvaluationRepository
@@ -57,7 +57,7 @@ def list_newest_models(
         limit: Page size.
     """
     found = unit[ProjectionRepository].newest_final_rounds(task, after, limit + 1)
-    return Page.of(_model_views(unit, found), limit, lambda model: (model.task, model.round))
+    return Page.from_rows(_model_views(unit, found), limit, lambda model: (model.task, model.round))
 
 
 def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelResponse]:
@@ -145,7 +145,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
 
 def _final_round(unit: UnitOfWork, digest: str) -> RoundState:
     if (state := unit[ProjectionRepository].find_final_round(digest)) is None:
-        raise NotFound(f"no final round ended with the model {digest[:80]}")
+        raise NotFoundError(f"no final round ended with the model {digest[:80]}")
     return state
 
 

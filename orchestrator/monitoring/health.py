@@ -9,8 +9,8 @@ from contracts.api.health import HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
-from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.database.alerts.tables import notices
+from orchestrator.common.errors import DatabaseUnavailableError
+from orchestrator.database.alerts.tables import load_alerts
 from orchestrator.web.authorization import OpenRoute
 from orchestrator.web.services import ServicesOfApp
 
@@ -35,10 +35,10 @@ def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
     try:
         with services.database.read() as unit:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
-            warnings += tuple(notices(unit).values())
+            warnings += tuple(load_alerts(unit).values())
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)
-    except RecordsUnavailable:
+    except DatabaseUnavailableError:
         not_ready = ("the database does not answer or is not migrated; run `collegium hub doctor`",)
         warnings = ()
     if not_ready:

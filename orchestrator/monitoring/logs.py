@@ -55,19 +55,19 @@ def _renderers(development: bool, stream: TextIO) -> list[Processor]:
     if development:
         plain = structlog.dev.plain_traceback
         return [
-            _without_long_words,
+            _truncate_values,
             structlog.dev.ConsoleRenderer(
                 colors=stream.isatty(), timestamp_key="time", exception_formatter=plain
             ),
         ]
     return [
         structlog.processors.format_exc_info,
-        _without_long_words,
+        _truncate_values,
         structlog.processors.JSONRenderer(ensure_ascii=False),
     ]
 
 
-def _without_long_words(_: WrappedLogger, __: str, line: EventDict) -> EventDict:
+def _truncate_values(_: WrappedLogger, __: str, line: EventDict) -> EventDict:
     """The line with what is long cut in its middle: an error may quote all that somebody has sent."""
     return {name: truncate_middle(value) if isinstance(value, str) else value for name, value in line.items()}
 

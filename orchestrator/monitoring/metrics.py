@@ -23,7 +23,7 @@ from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.alerts.tables import SUBJECTS, notices
+from orchestrator.database.alerts.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
 from orchestrator.tasks.responses import task_status
 from orchestrator.web.access.concurrency_limiter import THREADS
@@ -59,11 +59,11 @@ class Metrics:
         self._scrapes = Batcher(self._texts, THREADS)
 
     def text(self) -> bytes:
-        """Everything in the text format. Raises RecordsUnavailable after a minute."""
-        return self._scrapes.ask(None)
+        """Everything in the text format. Raises DatabaseUnavailableError after a minute."""
+        return self._scrapes.submit(None)
 
-    def _texts(self, asked: Sequence[None]) -> list[bytes]:
-        return [generate_latest(self.registry)] * len(asked)
+    def _texts(self, requests: Sequence[None]) -> list[bytes]:
+        return [generate_latest(self.registry)] * len(requests)
 
 
 @dataclass(eq=False)
@@ -79,24 +79,26 @@ class HubCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """The metrics of one scrape."""
-        yield GaugeMetricFamily("collegium_event_followers", "Listeners to the stream.", self.feed.followers)
-        for look, name, text in (
-            (self.of_records, "collegium_database_up", "Whether the records can be read."),
-            (self.of_store, "collegium_artifact_store_up", "Whether the store can be read."),
+        yield GaugeMetricFamily(
+            "collegium_event_subscribers", "Listeners to the stream.", self.feed.subscribers
+        )
+        for collect_part, name, text in (
+            (self.collect_database, "collegium_database_up", "Whether the records can be read."),
+            (self.collect_store, "collegium_artifact_store_up", "Whether the store can be read."),
         ):
             try:
-                found = list(look())
+                found = list(collect_part())
             except OrchestratorError:
                 found = []
             yield GaugeMetricFamily(name, text, int(bool(found)))
             yield from found
 
-    def of_records(self) -> Iterator[Metric]:
-        """One look at the records. Raises RecordsUnavailable."""
+    def collect_database(self) -> Iterator[Metric]:
+        """One look at the records. Raises DatabaseUnavailableError."""
         with self.database.read() as unit:
-            yield from _of_unit(unit, self.clock.now_unix_s())
+            yield from _database_metrics(unit, self.clock.now_unix_s())
 
-    def of_store(self) -> Iterator[Metric]:
+    def collect_store(self) -> Iterator[Metric]:
         """What the store holds, at most a minute old: counting visits every file. Raises Unavailable."""
         now_unix_s = self.clock.now_unix_s()
         if self._usage is None or not 0 <= now_unix_s - self._usage_unix_s < _USAGE_AGE_S:
@@ -107,7 +109,7 @@ class HubCollector(Collector):
         )
 
 
-def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
+def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     statuses: list[str] = [task_status(task) for task in unit[ProjectionRepository].tasks()]
     tasks = {status: statuses.count(status) for status in set(statuses)}
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
@@ -126,10 +128,10 @@ def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
     yield _labelled(
         "collegium_gas_used", "Gas of settled transactions.", "kind", unit[OutboxRepository].gas_by_kind()
     )
-    told = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
-    yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", told)
-    yield from _of_endpoints(load_endpoint_health(unit))
-    warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(notices(unit), 1)
+    deliveries = {str(status): unit.count(Delivery, Delivery.status == status) for status in DeliveryStatus}
+    yield _labelled("collegium_webhook_deliveries", "Deliveries of webhooks by status.", "status", deliveries)
+    yield from _endpoint_metrics(load_endpoint_health(unit))
+    warned = dict.fromkeys(SUBJECTS, 0) | dict.fromkeys(load_alerts(unit), 1)
     yield _labelled("collegium_warning", "Whether /readyz warns of a subject.", "subject", warned)
     if (last := unit[ProjectionRepository].last_block()) is not None:
         yield GaugeMetricFamily("collegium_indexed_block", "The last block in the projection.", last.number)
@@ -139,11 +141,11 @@ def _of_unit(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
         )
 
 
-def _of_endpoints(verdicts: Sequence[EndpointHealth]) -> Iterator[Metric]:
+def _endpoint_metrics(verdicts: Sequence[EndpointHealth]) -> Iterator[Metric]:
     """What the worker last found out about the chain's nodes; they are named by their place."""
     sound = {each.name: int(each.fault is None) for each in verdicts}
     text = "Whether the worker found nothing wrong with an RPC endpoint."
-    yield _labelled("collegium_rpc_endpoint_sound", text, "endpoint", sound)
+    yield _labelled("collegium_rpc_endpoint_healthy", text, "endpoint", sound)
     heads = {each.name: each.head for each in verdicts if each.head is not None}
     yield _labelled("collegium_rpc_endpoint_head_block", "The endpoint's newest block.", "endpoint", heads)
     disputed = any(each.is_disputed for each in verdicts)

@@ -11,26 +11,26 @@ from time import monotonic
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from orchestrator.monitoring.metrics import Metrics
-from orchestrator.web.authorization import operation_of
+from orchestrator.web.authorization import get_operation_id
 
 _READS = ("GET", "HEAD", "OPTIONS")
 _METHODS = (*_READS, "POST", "PUT", "PATCH", "DELETE")
 
-MAX_STRANGERS_LINES = 600
+MAX_ANONYMOUS_LOG_LINES = 600
 """In a minute, by one process."""
 _MINUTE_S = 60.0
 
 logger = logging.getLogger(__name__)
 
 
-class ObservationMiddleware:
+class RequestMetricsMiddleware:
     """Counts by operation, never by path: a path is whatever a stranger writes, and may hold a secret."""
 
     def __init__(self, app: ASGIApp, metrics: Metrics) -> None:
         self._app = app
         self._metrics = metrics
         self._minute_ends_s = 0.0
-        self._strangers = 0
+        self._anonymous = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
@@ -38,27 +38,27 @@ class ObservationMiddleware:
             await self._app(scope, receive, send)
             return
         began_s = time.perf_counter()
-        status, answered_s = 0, 0.0
+        status, responded_s = 0, 0.0
 
         async def send_observed(message: Message) -> None:
-            nonlocal status, answered_s
+            nonlocal status, responded_s
             if message["type"] == "http.response.start":
-                status, answered_s = message["status"], time.perf_counter()
+                status, responded_s = message["status"], time.perf_counter()
             await send(message)
 
         try:
             await self._app(scope, receive, send_observed)
         except BaseException:
             # The server answers with 500 further out, unless the client is gone.
-            if not answered_s:
-                status, answered_s = 500, time.perf_counter()
+            if not responded_s:
+                status, responded_s = 500, time.perf_counter()
             raise
         finally:
-            if answered_s:
-                self._observe(scope, status, answered_s - began_s)
+            if responded_s:
+                self._observe(scope, status, responded_s - began_s)
 
     def _observe(self, scope: Scope, status: int, taken_s: float) -> None:
-        operation = operation_of(scope)
+        operation = get_operation_id(scope)
         self._metrics.requests.labels(operation, f"{status // 100}xx").inc()
         self._metrics.latency_s.labels(operation).observe(taken_s)
         method = scope["method"]
@@ -77,8 +77,8 @@ class ObservationMiddleware:
         """Whether another stranger's request has a line; the first of a minute tells of those without."""
         now_s = monotonic()
         if now_s >= self._minute_ends_s:
-            if self._strangers > MAX_STRANGERS_LINES:
-                facts["without_a_line"] = self._strangers - MAX_STRANGERS_LINES
-            self._strangers, self._minute_ends_s = 0, now_s + _MINUTE_S
-        self._strangers += 1
-        return self._strangers <= MAX_STRANGERS_LINES
+            if self._anonymous > MAX_ANONYMOUS_LOG_LINES:
+                facts["suppressed_lines"] = self._anonymous - MAX_ANONYMOUS_LOG_LINES
+            self._anonymous, self._minute_ends_s = 0, now_s + _MINUTE_S
+        self._anonymous += 1
+        return self._anonymous <= MAX_ANONYMOUS_LOG_LINES

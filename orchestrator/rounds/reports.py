@@ -5,7 +5,7 @@ from pydantic import ValidationError
 from contracts.api.models import NetworkReportResponse, ReportResponse
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.errors import NotFound, TooLarge
+from orchestrator.common.errors import NotFoundError, TooLargeError
 
 _MAX_REPORT_BYTES = 1 << 16
 
@@ -34,5 +34,5 @@ def read_report(artifacts: ArtifactStore, digest: str) -> NetworkReportResponse 
     """Read a training report. Return None if it is missing, too large or invalid."""
     try:
         return NetworkReportResponse.model_validate_json(artifacts.read(digest, _MAX_REPORT_BYTES))
-    except (NotFound, TooLarge, ValidationError):
+    except (NotFoundError, TooLargeError, ValidationError):
         return None

@@ -32,7 +32,7 @@ def list_points(
         found = unit[ProjectionRepository].results(
             "points", paging.after(listing) or (), paging.limit + 1, task, node
         )
-    return listing.answer(Page.of(found, paging.limit, _place).shown_as(PointsResponse.from_source))
+    return listing.to_response(Page.from_rows(found, paging.limit, _place).map(PointsResponse.from_source))
 
 
 @router.get("/faults", operation_id="list_faults")
@@ -49,8 +49,8 @@ def list_faults(
         found = unit[ProjectionRepository].results(
             "fault", paging.after(listing) or (), paging.limit + 1, task, node
         )
-        return listing.answer(
-            Page.of(found, paging.limit, _place).shown_as(partial(build_fault_response, unit))
+        return listing.to_response(
+            Page.from_rows(found, paging.limit, _place).map(partial(build_fault_response, unit))
         )
 
 

@@ -17,8 +17,8 @@ from orchestrator.rounds.reports import load_reports
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.idempotency.handler import holds_a_secret
-from orchestrator.web.media_types import json_answer
+from orchestrator.web.idempotency.handler import mark_no_store
+from orchestrator.web.media_types import json_response
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
@@ -38,8 +38,10 @@ def list_rounds(
     with services.database.read() as unit:
         found = unit[ProjectionRepository].rounds_after(task, paging.number(listing), limit + 1)
         require_task(unit, task)
-        page = Page.of(found, limit, lambda state: (state.round,))
-        return listing.answer(Page(build_round_responses(unit, page.items, services.clock), page.next_key))
+        page = Page.from_rows(found, limit, lambda state: (state.round,))
+        return listing.to_response(
+            Page(build_round_responses(unit, page.items, services.clock), page.next_key)
+        )
 
 
 @router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
@@ -47,7 +49,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfA
     """Get a round."""
     with services.database.read() as unit:
         (answer,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
-    return json_answer(answer, HTTPStatus.OK)
+    return json_response(answer, HTTPStatus.OK)
 
 
 @router.get("/{round_number}/reports", operation_id="list_reports")
@@ -59,8 +61,8 @@ def list_reports(
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
     found = load_reports(state, names, services[ArtifactService].store)
-    page = Page.within(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
-    return listing.answer(page)
+    page = Page.paginate(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
+    return listing.to_response(page)
 
 
 class GrantCreateRequest(Body):
@@ -73,7 +75,7 @@ class GrantCreateRequest(Body):
     "/{round_number}/grants",
     operation_id="create_grant",
     status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(holds_a_secret)],
+    dependencies=[Depends(mark_no_store)],
 )
 def create_grant(
     task: TaskInPath,

@@ -13,7 +13,7 @@ from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pagination import Page
-from orchestrator.common.versions import version_of_task
+from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.tasks.responses import build_task_response, build_task_responses
 from orchestrator.web.access import permissions
@@ -34,7 +34,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
     with services.database.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
         views = build_task_responses(unit, found)
-    return _TASKS.answer(Page.of(views, paging.limit, lambda view: (view.task,)))
+    return _TASKS.to_response(Page.from_rows(views, paging.limit, lambda view: (view.task,)))
 
 
 @router.get("/{task}", operation_id="get_task")
@@ -42,7 +42,7 @@ def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Res
     """Get a task. Send its `ETag` as `If-Match` to make a change conditional."""
     with services.database.read() as unit:
         view = build_task_response(unit, require_task(unit, task))
-    response.headers["ETag"] = entity_tag(version_of_task(view))
+    response.headers["ETag"] = entity_tag(compute_task_version(view))
     return view
 
 
@@ -62,8 +62,8 @@ def list_approvals(
         )
         for each in (newest[node] for node in state.approved)
     )
-    page = Page.within(views, paging.after(listing), paging.limit, lambda view: (view.node.lower(),))
-    return listing.answer(page)
+    page = Page.paginate(views, paging.after(listing), paging.limit, lambda view: (view.node.lower(),))
+    return listing.to_response(page)
 
 
 @router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)

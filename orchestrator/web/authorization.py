@@ -10,27 +10,27 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from starlette.types import Scope
 
-from orchestrator.common.errors import Unauthenticated
+from orchestrator.common.errors import UnauthenticatedError
 from orchestrator.web.access import permissions
 from orchestrator.web.access.audit_context import identify
-from orchestrator.web.access.concurrency_limiter import Places
+from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
-from orchestrator.web.body_limits import STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
 from orchestrator.web.connections import recognise
-from orchestrator.web.idempotency.handler import answered_once
+from orchestrator.web.idempotency.handler import handle_idempotently
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.media_types import JsonRequest, JsonRoute
-from orchestrator.web.preconditions import conditional
-from orchestrator.web.queueing import in_turn
-from orchestrator.web.services import Services, services_of
+from orchestrator.web.preconditions import apply_etag
+from orchestrator.web.queueing import run_in_slot
+from orchestrator.web.services import Services, get_services
 
 _READING = frozenset({"GET", "HEAD"})
 
 _bearer = HTTPBearer(auto_error=False, description="A token from `collegium tokens`.")
 
 
-def address_of(request: Request) -> str:
+def get_client_address(request: Request) -> str:
     """Where a request comes from; behind a proxy, what a trusted proxy says."""
     return "unknown" if request.client is None else request.client.host
 
@@ -42,14 +42,14 @@ class OpenRoute(JsonRoute):
         """FastAPI's handler, when it is the address's turn."""
         handle = super().get_route_handler()
 
-        async def handle_in_turn(plain_request: Request) -> Response:
-            request = JsonRequest.of(plain_request)
+        async def handle_in_slot(plain_request: Request) -> Response:
+            request = JsonRequest.wrap(plain_request)
             # Before the turn, so that nobody holds one up with a body that trickles.
-            await request.body_within(STRANGERS_BODY_LIMIT_BYTES)
-            place = services_of(request)[Places].of_stranger(address_of(request))
-            return await in_turn(request.scope, place, partial(handle, request))
+            await request.body_within(ANONYMOUS_BODY_LIMIT_BYTES)
+            slot = get_services(request)[RequestSlots].for_anonymous(get_client_address(request))
+            return await run_in_slot(request.scope, slot, partial(handle, request))
 
-        return handle_in_turn
+        return handle_in_slot
 
 
 class AuthenticatedRoute(JsonRoute):
@@ -64,32 +64,32 @@ class AuthenticatedRoute(JsonRoute):
         """FastAPI's handler, behind the token."""
         handle = super().get_route_handler()
         operation = self.operation_id or self.name
-        permissions.roles_for(operation)
+        permissions.get_allowed_roles(operation)
         reads_body = not self.streams_body and not (self.methods or set()) <= _READING
 
         async def handle_behind_token(plain_request: Request) -> Response:
-            request = JsonRequest.of(plain_request)
-            services = services_of(request)
+            request = JsonRequest.wrap(plain_request)
+            services = get_services(request)
             principal = await _authenticated(request, services)
             recognise(request.scope, principal)
             identify(principal.name, principal.role, principal.account)
-            services[Throttle].request(principal, operation)
+            services[Throttle].check_request(principal, operation)
             request.state.principal = principal
             permissions.require(principal, operation)
 
             async def work() -> Response:
                 if reads_body and (body := await request.body()):
-                    services[Throttle].body(principal, len(body))
+                    services[Throttle].check_body(principal, len(body))
                 once = services[IdempotencyService]
-                return await answered_once(request, once, principal.key, operation, handle)
+                return await handle_idempotently(request, once, principal.key, operation, handle)
 
-            answer = await in_turn(request.scope, services[Places].of_member(principal), work)
-            return conditional(request, answer)
+            response = await run_in_slot(request.scope, services[RequestSlots].for_principal(principal), work)
+            return apply_etag(request, response)
 
         return handle_behind_token
 
 
-class StreamedFirst(AuthenticatedRoute):
+class StreamingRoute(AuthenticatedRoute):
     """Such a route whose body is read by whoever handles it, piece by piece."""
 
     streams_body = True
@@ -105,14 +105,16 @@ async def _authenticated(request: Request, services: Services) -> Principal:
         error = "a bearer token is needed: Authorization: Bearer …"
     else:
         look = partial(run_in_threadpool, services.tokens.authenticate, credentials.credentials)
-        principal = await in_turn(request.scope, services[Places].of_look(address_of(request)), look)
+        principal = await run_in_slot(
+            request.scope, services[RequestSlots].for_lookup(get_client_address(request)), look
+        )
         if principal is not None:
             return principal
         error = "the token is not known, has expired or was revoked"
-    if pause_s := services[Throttle].refusal(address_of(request)):
+    if delay_s := services[Throttle].auth_failure_delay_s(get_client_address(request)):
         # Also when its sender has left: the audit log has a row for it.
-        await asyncio.sleep(pause_s)
-    raise Unauthenticated(error)
+        await asyncio.sleep(delay_s)
+    raise UnauthenticatedError(error)
 
 
 async def _caller(
@@ -127,7 +129,7 @@ Caller = Annotated[Principal, Depends(_caller)]
 """Whoever asks; that the role allows the operation was checked before."""
 
 
-def operation_of(scope: Scope) -> str:
+def get_operation_id(scope: Scope) -> str:
     """The operation that a request was routed to; ``unmatched`` when there is none."""
     route = scope.get("route")
     operation: str | None = getattr(route, "operation_id", None) or getattr(route, "name", None)

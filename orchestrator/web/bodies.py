@@ -5,7 +5,7 @@ from typing import Annotated
 from pydantic import BaseModel, ConfigDict, Field
 
 Float = Annotated[float, Field(strict=True, allow_inf_nan=False)]
-WithoutNull = Field(pattern=r"^[^\x00]*$")
+NoNullBytes = Field(pattern=r"^[^\x00]*$")
 """Text as every database takes it: PostgreSQL keeps none with a null character."""
 
 

@@ -6,7 +6,7 @@ from http import HTTPStatus
 from starlette.responses import Content, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
-from orchestrator.common.errors import TooManyRequests, Unavailable
+from orchestrator.common.errors import TooManyRequestsError, UnavailableError
 from orchestrator.web.problems import as_problem
 
 
@@ -22,13 +22,13 @@ class ClosingStream(StreamingResponse):
 
     def __init__(
         self,
-        pieces: Generator[bytes] | AsyncGenerator[str],
+        chunks: Generator[bytes] | AsyncGenerator[str],
         headers: Mapping[str, str],
         media_type: str,
         status_code: int = HTTPStatus.OK,
     ) -> None:
-        super().__init__(pieces, status_code, headers, media_type)
-        self._pieces = pieces
+        super().__init__(chunks, status_code, headers, media_type)
+        self._chunks = chunks
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the response, or the problem that its source raises before the first piece."""
@@ -36,7 +36,7 @@ class ClosingStream(StreamingResponse):
             rest = aiter(self.body_iterator)
             try:
                 first = await anext(rest, b"")
-            except (TooManyRequests, Unavailable) as error:
+            except (TooManyRequestsError, UnavailableError) as error:
                 # Kept alive, refused connections would fill the client's connection limit and push out its
                 # accepted streams.
                 refusal = as_problem(error)
@@ -47,13 +47,13 @@ class ClosingStream(StreamingResponse):
                 self.body_iterator = _prepend(first, rest)
                 await super().__call__(scope, receive, send)
         finally:
-            if isinstance(self._pieces, AsyncGenerator):
-                await self._pieces.aclose()
+            if isinstance(self._chunks, AsyncGenerator):
+                await self._chunks.aclose()
             else:
-                self._pieces.close()
+                self._chunks.close()
 
 
 async def _prepend(first: Content, rest: AsyncIterator[Content]) -> AsyncIterator[Content]:
     yield first
-    async for piece in rest:
-        yield piece
+    async for chunk in rest:
+        yield chunk

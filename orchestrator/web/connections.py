@@ -23,23 +23,23 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from contracts.api.identity import Role
-from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
 from orchestrator.web.headers import DEFAULT_HEADERS
 from orchestrator.web.problems import problem_response
 from orchestrator.web.queueing import CONNECTION
 
-HEAD_DEADLINE_S = 10.0
+HEADER_TIMEOUT_S = 10.0
 """From a request's first byte to the end of its head; also how long somebody may say nothing at first."""
 IDLE_S = 15
 """How long a connection is kept after an answer, and how long the end of one may lie there unread."""
 MAX_PIPELINED = 16
 MAX_CONNECTIONS = 8192
-MAX_OF_ONE_STRANGER = 128
-MAX_OF_ONE: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "operator": 256, "auditor": 256}
+MAX_PER_ADDRESS = 128
+MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 2048, "coordinator": 2048, "operator": 256, "auditor": 256}
 _HEAD_LIMIT_BYTES = HEADERS_LIMIT_BYTES + URL_LIMIT_BYTES
-_LOOK_EVERY_S = 1.0
+_SWEEP_INTERVAL_S = 1.0
 _BEHIND_A_PROXY = "behind a proxy"
 _TOO_LARGE = f"a request has at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
 _errors = logging.getLogger("uvicorn.error.connections")
@@ -50,11 +50,11 @@ class Connections:
     """The connections of one process. How many one address has is its proxy's business, if there is one."""
 
     def __init__(
-        self, most: int = MAX_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
+        self, limit: int = MAX_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
     ) -> None:
-        self._most = most
+        self._limit = limit
         self._proxies = tuple(trusted_proxies)
-        self._strangers: OrderedDict[Connection, None] = OrderedDict()
+        self._anonymous: OrderedDict[Connection, None] = OrderedDict()
         """Those on which nobody has shown a good token yet, oldest first."""
         self._owned: dict[str, OrderedDict[Connection, None]] = {}
         """All that count, by the network or the member whose they are, oldest first."""
@@ -77,24 +77,24 @@ class Connections:
         self._open.add(connection)
         if not self._is_watched:
             self._is_watched = True
-            connection.loop.call_later(_LOOK_EVERY_S, self._look, connection.loop)
-        connection.is_of_a_proxy = self._is_proxy(address)
-        network = _BEHIND_A_PROXY if connection.is_of_a_proxy else network_of(address)
+            connection.loop.call_later(_SWEEP_INTERVAL_S, self._sweep, connection.loop)
+        connection.is_from_proxy = self._is_proxy(address)
+        network = _BEHIND_A_PROXY if connection.is_from_proxy else normalize_address(address)
         # Each takes two places of the proxy, which has twice as many: so it always has some for who comes.
-        max_alike = self._most // 2 if connection.is_of_a_proxy else MAX_OF_ONE_STRANGER
-        if len(self._owned.get(network, ())) >= max_alike:
+        max_per_address = self._limit // 2 if connection.is_from_proxy else MAX_PER_ADDRESS
+        if len(self._owned.get(network, ())) >= max_per_address:
             self._end(next(iter(self._owned[network])))
-        elif self._count >= self._most:
-            self._end(self._first_to_go())
+        elif self._count >= self._limit:
+            self._end(self._choose_eviction())
         self._give(connection, network)
-        self._strangers[connection] = None
+        self._anonymous[connection] = None
 
     def begin(self, connection: "Connection") -> None:
         """A request begins; over a proxy's connection each can be somebody else's."""
-        if connection.is_of_a_proxy and connection.owner is not None:
+        if connection.is_from_proxy and connection.owner is not None:
             self._take(connection)
             self._give(connection, _BEHIND_A_PROXY)
-            self._strangers[connection] = None
+            self._anonymous[connection] = None
 
     def recognise(self, connection: "Connection", principal: Principal) -> None:
         """Somebody has shown a good token on a connection."""
@@ -102,7 +102,7 @@ class Connections:
             return
         self._take(connection)
         owned = self._owned.get(principal.account, ())
-        if len(owned) >= MAX_OF_ONE[principal.role]:
+        if len(owned) >= MAX_PER_PRINCIPAL[principal.role]:
             self._end(next(iter(owned)))
         self._give(connection, principal.account)
 
@@ -118,32 +118,32 @@ class Connections:
 
     def _take(self, connection: "Connection") -> None:
         owner, connection.owner = connection.owner, None
-        self._strangers.pop(connection, None)
+        self._anonymous.pop(connection, None)
         if owner is not None:
             self._count -= 1
             del self._owned[owner][connection]
             if not self._owned[owner]:
                 del self._owned[owner]
 
-    def _first_to_go(self) -> "Connection":
+    def _choose_eviction(self) -> "Connection":
         """The oldest of strangers; where there are none, of the member who has most."""
-        if self._strangers:
-            return next(iter(self._strangers))
-        most = max(self._owned, key=lambda owner: len(self._owned[owner]))
-        return next(iter(self._owned[most]))
+        if self._anonymous:
+            return next(iter(self._anonymous))
+        limit = max(self._owned, key=lambda owner: len(self._owned[owner]))
+        return next(iter(self._owned[limit]))
 
     def _end(self, connection: "Connection") -> None:
         self._take(connection)
         connection.transport.abort()
 
-    def _look(self, loop: AbstractEventLoop) -> None:
+    def _sweep(self, loop: AbstractEventLoop) -> None:
         """End what is overdue, as long as there is any connection."""
         now_s = loop.time()
         for connection in [each for each in self._open if each.is_overdue(now_s)]:
             connection.give_up()
         self._is_watched = bool(self._open)
         if self._is_watched:
-            loop.call_later(_LOOK_EVERY_S, self._look, loop)
+            loop.call_later(_SWEEP_INTERVAL_S, self._sweep, loop)
 
     def _is_proxy(self, address: str) -> bool:
         if not self._proxies:
@@ -172,8 +172,8 @@ class Connection(HttpToolsProtocol):
         self.registry = registry
         self.owner: str | None = None
         """Whose it is; None when it does not count."""
-        self.is_of_a_proxy = False
-        self.has_left = False
+        self.is_from_proxy = False
+        self.is_closed = False
         self.waiting = set[Task[Any]]()
         """Requests that nothing has been done for yet."""
         self._due_s: float | None = None
@@ -185,13 +185,13 @@ class Connection(HttpToolsProtocol):
     def connection_made(self, transport: Transport) -> None:  # type: ignore[override]
         """Somebody has come."""
         super().connection_made(transport)
-        self._due_s = self.loop.time() + HEAD_DEADLINE_S
+        self._due_s = self.loop.time() + HEADER_TIMEOUT_S
         self.registry.enter(self, self.client[0] if self.client else "unknown")
 
     def connection_lost(self, exc: Exception | None) -> None:
         """They are gone."""
         self.registry.leave(self)
-        self.has_left = True
+        self.is_closed = True
         for task in self.waiting:
             task.cancel()
         super().connection_lost(exc)
@@ -208,7 +208,7 @@ class Connection(HttpToolsProtocol):
         """The first byte of a request."""
         super().on_message_begin()
         self.registry.begin(self)
-        self._due_s = self.loop.time() + HEAD_DEADLINE_S
+        self._due_s = self.loop.time() + HEADER_TIMEOUT_S
         self.scope["state"][CONNECTION] = self
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -239,7 +239,7 @@ class Connection(HttpToolsProtocol):
         """An answer was given; what is left of its request, and the next one, have their time."""
         super().on_response_complete()
         if self.timeout_keep_alive_task is not None:
-            self._due_s = self.loop.time() + IDLE_S + HEAD_DEADLINE_S
+            self._due_s = self.loop.time() + IDLE_S + HEADER_TIMEOUT_S
 
     def send_400_response(self, msg: str) -> None:
         """Say what is wrong with a head, unless an answer is on its way already."""
@@ -257,7 +257,7 @@ class Connection(HttpToolsProtocol):
     def give_up(self) -> None:
         """End what is overdue."""
         if self._unread_bytes and not self.transport.is_closing():
-            detail = f"the head of the request did not come within {HEAD_DEADLINE_S:.0f} s"
+            detail = f"the head of the request did not come within {HEADER_TIMEOUT_S:.0f} s"
             self._refuse(HTTPStatus.REQUEST_TIMEOUT, "too_slow", detail)
         else:
             self.transport.abort()
@@ -266,9 +266,9 @@ class Connection(HttpToolsProtocol):
         if self.transport.is_closing() or (self.cycle is not None and not self.cycle.response_complete):
             self.transport.abort()
             return
-        answer = problem_response(status, code, detail, {**DEFAULT_HEADERS, "Connection": "close"})
+        response = problem_response(status, code, detail, {**DEFAULT_HEADERS, "Connection": "close"})
         lines = [f"HTTP/1.1 {status.value} {status.phrase}".encode()]
-        lines += [name + b": " + value for name, value in answer.raw_headers]
-        self.transport.write(b"\r\n".join((*lines, b"", bytes(answer.body))))
+        lines += [name + b": " + value for name, value in response.raw_headers]
+        self.transport.write(b"\r\n".join((*lines, b"", bytes(response.body))))
         self.transport.close()
         self._due_s = self.loop.time() + IDLE_S

@@ -12,7 +12,7 @@ HEADERS_LIMIT_BYTES = 1 << 14
 MAX_HEADERS = 100
 
 
-class HeadLimitMiddleware:
+class HeaderLimitMiddleware:
     """Refuses addresses and headers that nobody needs, before anything takes its time to parse them."""
 
     def __init__(self, app: ASGIApp) -> None:
@@ -22,8 +22,8 @@ class HeadLimitMiddleware:
         """Handle one request."""
         if scope["type"] == "http" and (refused := _refused(scope)) is not None:
             status, detail = refused
-            answer = problem_response(status, "head_too_large", detail, {"Connection": "close"})
-            await answer(scope, receive, send)
+            response = problem_response(status, "head_too_large", detail, {"Connection": "close"})
+            await response(scope, receive, send)
             return
         await self._app(scope, receive, send)
 
@@ -43,6 +43,6 @@ def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
             # No cookie of ours has any.
             headers[place] = (name, value.replace(b"\\", b""))
     if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MAX_HEADERS:
-        most = f"at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
-        return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request has {most}"
+        limit = f"at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"
+        return HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"a request has {limit}"
     return None

@@ -8,7 +8,7 @@ import re
 from starlette.datastructures import Headers, MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from orchestrator.common.correlation import LONGEST, begin, new_correlation_id
+from orchestrator.common.correlation import MAX_ID_LENGTH, new_correlation_id, set_correlation_id
 
 DEFAULT_HEADERS = {
     # For what is no page: nothing may be loaded by it, and nothing may frame it. Pages have their own policy.
@@ -23,7 +23,7 @@ DEFAULT_HEADERS = {
 _STRICT_TRANSPORT = "max-age=31536000; includeSubDomains"
 
 CORRELATION_HEADER = "X-Correlation-Id"
-_ACCEPTED = re.compile(rf"[A-Za-z0-9\-]{{1,{LONGEST}}}")
+_ACCEPTED = re.compile(rf"[A-Za-z0-9\-]{{1,{MAX_ID_LENGTH}}}")
 
 
 class HeadersMiddleware:
@@ -42,7 +42,7 @@ class HeadersMiddleware:
             return
         given = Headers(scope=scope).get(CORRELATION_HEADER, "")
         identifier = given if _ACCEPTED.fullmatch(given) else new_correlation_id()
-        begin(identifier)
+        set_correlation_id(identifier)
 
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":

@@ -16,7 +16,7 @@ from orchestrator.web.body_limits import BODY_LIMIT_BYTES, read_body
 _JSON = "application/json"
 
 
-class UnsupportedMediaType(OrchestratorError):
+class UnsupportedMediaTypeError(OrchestratorError):
     """The body is something else than JSON, or does not say what it is."""
 
     code = "unsupported_media_type"
@@ -30,7 +30,7 @@ class JsonRequest(Request):
     """
 
     @classmethod
-    def of(cls, request: Request) -> "JsonRequest":
+    def wrap(cls, request: Request) -> "JsonRequest":
         """The same request, whose body nobody has read yet."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
@@ -67,22 +67,22 @@ class JsonRoute(APIRoute):
         async def handle_json(request: Request) -> Response:
             if self.body_field is not None:
                 require_json(request)
-            return await handle(JsonRequest.of(request))
+            return await handle(JsonRequest.wrap(request))
 
         return handle_json
 
 
 def require_json(request: Request) -> None:
-    """Raises UnsupportedMediaType unless a body, where there is one, is said to be JSON."""
+    """Raises UnsupportedMediaTypeError unless a body, where there is one, is said to be JSON."""
     if request.headers.get("Content-Encoding", "identity") != "identity":
-        raise UnsupportedMediaType("a body comes as it is here, not compressed")
+        raise UnsupportedMediaTypeError("a body comes as it is here, not compressed")
     given = request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if given == _JSON or (given.startswith("application/") and given.endswith("+json")):
         return
     if given or request.headers.get("Content-Length", "0") != "0" or "Transfer-Encoding" in request.headers:
-        raise UnsupportedMediaType(f"a body is {_JSON} here, and its Content-Type says so")
+        raise UnsupportedMediaTypeError(f"a body is {_JSON} here, and its Content-Type says so")
 
 
-def json_answer(answer: BaseModel, status: HTTPStatus) -> Response:
+def json_response(response: BaseModel, status: HTTPStatus) -> Response:
     """What FastAPI would answer with; it has a thread check the answer once more, which takes its time."""
-    return Response(answer.model_dump_json(by_alias=True), status, media_type=_JSON)
+    return Response(response.model_dump_json(by_alias=True), status, media_type=_JSON)

@@ -13,7 +13,7 @@ from starlette.routing import BaseRoute
 
 from contracts.api.events import EventResponse
 from orchestrator.web.idempotency.handler import KEY_HEADER, KEY_PATTERN
-from orchestrator.web.problems import PROBLEM_MEDIA_TYPE, Problem, problem_of
+from orchestrator.web.problems import PROBLEM_MEDIA_TYPE, Problem, build_problem
 from orchestrator.web.schema_examples import Examples
 
 Json = dict[str, Any]
@@ -95,12 +95,12 @@ def _describe(operation: Json, method: str, path: str, examples: Examples) -> No
         parameters.append(_KNOWN_PARAMETER)
         operation["responses"]["304"] = {"description": "The caller has it already."}
     for parameter in parameters:
-        parameter.setdefault("example", examples.of(parameter["schema"], parameter["name"]))
+        parameter.setdefault("example", examples.build(parameter["schema"], parameter["name"]))
     _declare_problems(operation, method, path, is_secured)
     for body in (operation.get("requestBody", {}), *operation["responses"].values()):
         for media_type, content in body.get("content", {}).items():
             if media_type == "application/json" and "example" not in content:
-                content["example"] = examples.of(content.get("schema", {}), "")
+                content["example"] = examples.build(content.get("schema", {}), "")
     if not operation["parameters"]:
         del operation["parameters"]
 
@@ -139,7 +139,7 @@ def _declare_problems(operation: Json, method: str, path: str, is_secured: bool)
 def _problem(status: int) -> Json:
     """What is declared of a status, with an example."""
     code, description = _PROBLEMS[status]
-    example = problem_of(HTTPStatus(status), code, description, _CORRELATION_ID)
+    example = build_problem(HTTPStatus(status), code, description, _CORRELATION_ID)
     schema = {"$ref": "#/components/schemas/Problem"}
     content = {PROBLEM_MEDIA_TYPE: {"schema": schema, "example": example.model_dump()}}
     return {"description": description, "content": content}

@@ -30,7 +30,7 @@ class Listing:
     name: str
     key_types: tuple[type[int] | type[str], ...]
 
-    def answer(self, page: Page[Item]) -> ListPage[Item]:
+    def to_response(self, page: Page[Item]) -> ListPage[Item]:
         """A page of this list, with the cursor for the next."""
         return ListPage(items=page.items, next_cursor=self.cursor(page.next_key))
 

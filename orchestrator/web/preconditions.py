@@ -19,7 +19,7 @@ def entity_tag(version: str) -> str:
     return f'"{version}"'
 
 
-def conditional(request: Request, response: Response) -> Response:
+def apply_etag(request: Request, response: Response) -> Response:
     """The answer to a read, with an ``ETag``; 304 without a body where the caller has it already.
 
     Raises:
@@ -31,13 +31,13 @@ def conditional(request: Request, response: Response) -> Response:
         if not response.headers.get("Content-Type", "").startswith("application/json"):
             return response
         response.headers["ETag"] = entity_tag(sha256(response.body).hexdigest()[:_TAG_CHARACTERS])
-    if not is_known(request, response.headers["ETag"]):
+    if not matches_if_none_match(request, response.headers["ETag"]):
         return response
     kept = {name: response.headers[name] for name in ("ETag", "Cache-Control") if name in response.headers}
     return Response(status_code=HTTPStatus.NOT_MODIFIED, headers=kept)
 
 
-def is_known(request: Request, tag: str) -> bool:
+def matches_if_none_match(request: Request, tag: str) -> bool:
     """Whether ``If-None-Match`` names the tag. Raises UnprocessableError."""
     given = request.headers.get("If-None-Match")
     if given is None:

@@ -15,8 +15,8 @@ from starlette.routing import Match, Route
 from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from orchestrator.common.correlation import correlation_id
-from orchestrator.common.errors import OrchestratorError, TooManyRequests
-from orchestrator.web.access.audit_context import note_refusal
+from orchestrator.common.errors import OrchestratorError, TooManyRequestsError
+from orchestrator.web.access.audit_context import set_refusal_reason
 from orchestrator.web.headers import DEFAULT_HEADERS
 
 PROBLEM_MEDIA_TYPE = "application/problem+json"
@@ -41,7 +41,7 @@ class Problem(BaseModel):
     correlation_id: str
 
 
-def problem_of(status: HTTPStatus, code: str, detail: str, correlation: str) -> Problem:
+def build_problem(status: HTTPStatus, code: str, detail: str, correlation: str) -> Problem:
     """A problem, with the type and the title that follow from its code and status."""
     kind = f"urn:collegium:problem:{code}"
     return Problem(
@@ -53,8 +53,8 @@ def problem_response(
     status: HTTPStatus, code: str, detail: str, headers: Mapping[str, str] | None = None
 ) -> JSONResponse:
     """A problem document."""
-    note_refusal(code)
-    problem = problem_of(status, code, detail, correlation_id() or "none")
+    set_refusal_reason(code)
+    problem = build_problem(status, code, detail, correlation_id() or "none")
     given = {**_HEADERS.get(status, {}), **(headers or {})}
     return JSONResponse(problem.model_dump(), status, headers=given, media_type=PROBLEM_MEDIA_TYPE)
 
@@ -71,7 +71,9 @@ def as_problem(error: Exception) -> JSONResponse | None:
     """The problem document for an error of ours or of a request; None for any other error."""
     match error:
         case OrchestratorError() if error.status is not HTTPStatus.INTERNAL_SERVER_ERROR:
-            retry = {"Retry-After": str(error.retry_after_s)} if isinstance(error, TooManyRequests) else None
+            retry = (
+                {"Retry-After": str(error.retry_after_s)} if isinstance(error, TooManyRequestsError) else None
+            )
             return problem_response(error.status, error.code, str(error), retry)
         case ProtocolError():
             return problem_response(HTTPStatus.UNPROCESSABLE_ENTITY, error.code, str(error))

@@ -18,24 +18,24 @@ from orchestrator.common.errors import OrchestratorError
 logger = logging.getLogger(__name__)
 
 CONNECTION = "collegium_connection"
-"""Where a request's state names its ``Line``; other servers than ours name none."""
-_IN_VAIN = "collegium_waited_in_vain"
-_at_work: set[Task[Any]] = set()
+"""Where a request's state names its ``ClientConnection``; other servers than ours name none."""
+_DISCONNECTED = "collegium_waited_in_vain"
+_running: set[Task[Any]] = set()
 """Held here, because the event loop alone would let go of a task that nobody waits for any more."""
 
-Answer = TypeVar("Answer")
+Result = TypeVar("Result")
 
 
-class Line(Protocol):
+class ClientConnection(Protocol):
     """A connection to a client."""
 
-    has_left: bool
+    is_closed: bool
     waiting: set[Task[Any]]
     """Cancelled when the client leaves."""
 
 
 @contextmanager
-def waiting(scope: Scope) -> Iterator[None]:
+def cancel_on_disconnect(scope: Scope) -> Iterator[None]:
     """A block in which nothing is done for a request: it ends when the client has left.
 
     Else whoever sends a request and leaves would have it kept for as long as it may wait, and the next one.
@@ -43,49 +43,49 @@ def waiting(scope: Scope) -> Iterator[None]:
     Raises:
         ClientDisconnect: nobody is there to be answered.
     """
-    line: Line | None = scope.get("state", {}).get(CONNECTION)
+    connection: ClientConnection | None = scope.get("state", {}).get(CONNECTION)
     task = current_task()
-    if line is None or task is None:
+    if connection is None or task is None:
         yield
         return
-    if line.has_left:
-        scope["state"][_IN_VAIN] = True
+    if connection.is_closed:
+        scope["state"][_DISCONNECTED] = True
         raise ClientDisconnect
-    line.waiting.add(task)
+    connection.waiting.add(task)
     try:
         yield
     except CancelledError:
-        if line.has_left and task.uncancel() == 0:
-            scope["state"][_IN_VAIN] = True
+        if connection.is_closed and task.uncancel() == 0:
+            scope["state"][_DISCONNECTED] = True
             raise ClientDisconnect from None
         raise
     finally:
-        line.waiting.discard(task)
+        connection.waiting.discard(task)
 
 
-async def in_turn(
-    scope: Scope, place: AbstractAsyncContextManager[None], work: Callable[[], Awaitable[Answer]]
-) -> Answer:
+async def run_in_slot(
+    scope: Scope, slot: AbstractAsyncContextManager[None], work: Callable[[], Awaitable[Result]]
+) -> Result:
     """What ``work`` gives, in a place that the request waits for, and that is kept to the work's end.
 
     The deadline of a request ends the waiting for it and not the work: whoever asked again and again would
     otherwise have more and more threads at work.
 
     Raises:
-        ClientDisconnect: as ``waiting``; not once the work has begun.
+        ClientDisconnect: as ``cancel_on_disconnect``; not once the work has begun.
     """
     async with AsyncExitStack() as taking:
-        with waiting(scope):
-            await taking.enter_async_context(place)
+        with cancel_on_disconnect(scope):
+            await taking.enter_async_context(slot)
         taken = taking.pop_all()
 
-    async def do() -> Answer:
+    async def do() -> Result:
         async with taken:
             return await work()
 
     task = create_task(do())
-    _at_work.add(task)
-    task.add_done_callback(_at_work.discard)
+    _running.add(task)
+    task.add_done_callback(_running.discard)
     try:
         return await shield(task)
     except CancelledError:
@@ -100,6 +100,6 @@ def _log_error(task: Task[Any]) -> None:
         logger.error("unexpected error, after the request's deadline", exc_info=error)
 
 
-def has_waited_in_vain(scope: Scope) -> bool:
+def disconnected_while_queued(scope: Scope) -> bool:
     """Whether the client left before anything was done for it: it was refused nothing."""
-    return _IN_VAIN in scope.get("state", {})
+    return _DISCONNECTED in scope.get("state", {})

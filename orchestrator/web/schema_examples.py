@@ -69,7 +69,7 @@ class Examples:
     def __init__(self, schemas: Json) -> None:
         self._schemas = schemas
 
-    def of(self, schema: Json, name: str) -> Any:
+    def build(self, schema: Json, name: str) -> Any:
         """An example of a schema, for a field of that name."""
         schema = self._resolved(schema)
         for given in ("example", "const", "default"):
@@ -103,12 +103,12 @@ class Examples:
     def _made(self, schema: Json, name: str) -> Any:
         match schema.get("type"):
             case "object":
-                made = {key: self.of(each, key) for key, each in schema.get("properties", {}).items()}
+                made = {key: self.build(each, key) for key, each in schema.get("properties", {}).items()}
                 if not made and isinstance(schema.get("additionalProperties"), dict):
-                    return {"example": self.of(schema["additionalProperties"], "")}
+                    return {"example": self.build(schema["additionalProperties"], "")}
                 return made
             case "array":
-                return [self.of(schema.get("items", {}), name)]
+                return [self.build(schema.get("items", {}), name)]
             case "integer":
                 return max(1, int(schema.get("minimum", 1)))
             case "number":

@@ -32,7 +32,7 @@ class Services:
         return cast(Service, self._by_class[kind])
 
 
-def services_of(request: Request) -> Services:
+def get_services(request: Request) -> Services:
     """The app's services."""
     found: Services = request.app.state.services
     return found
@@ -40,7 +40,7 @@ def services_of(request: Request) -> Services:
 
 async def _services(request: Request) -> Services:
     # Asynchronous, so that no thread is asked for it.
-    return services_of(request)
+    return get_services(request)
 
 
 ServicesOfApp = Annotated[Services, Depends(_services)]

@@ -19,9 +19,9 @@ from standardwebhooks import Webhook
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import WebhookRefused
+from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.lease.service import LeaseLost
+from orchestrator.database.lease.service import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.webhooks.ports import WebhookFailed, WebhookReceivers
@@ -122,7 +122,7 @@ class WebhookDeliveries:
 
     def _deliver(self, delivery: Delivery) -> None:
         """Try a delivery and note how it went; left to whoever has the lease when this worker has not."""
-        with suppress(LeaseLost):
+        with suppress(LeaseLostError):
             self._try(delivery)
 
     def _try(self, delivery: Delivery) -> None:
@@ -165,7 +165,7 @@ class WebhookDeliveries:
         }
         try:
             status = self.receivers.post(subscription.url, body.encode(), headers)
-        except (WebhookRefused, WebhookFailed) as error:
+        except (WebhookRefusedError, WebhookFailed) as error:
             return None, str(error)
         if 200 <= status < 300:
             return status, None

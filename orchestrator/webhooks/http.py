@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from collegium.http.ca_bundle import CaBundleError, load_ssl_context
-from orchestrator.common.errors import WebhookRefused
+from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.webhooks.addresses import Address, is_public, resolve
 from orchestrator.webhooks.ports import WebhookFailed
 
@@ -82,10 +82,10 @@ class HttpReceivers:
         try:
             addresses = self._resolve(url.raw_host.decode("ascii"), port)
         except (OSError, UnicodeError) as error:
-            raise WebhookRefused("the receiver's name does not resolve") from error
+            raise WebhookRefusedError("the receiver's name does not resolve") from error
         if not addresses or not all(self._allows(address) for address in addresses):
             # One bad address is enough: which one a connection takes is not for the name to decide.
-            raise WebhookRefused("the receiver is not at a public address")
+            raise WebhookRefusedError("the receiver is not at a public address")
         return url, addresses[0]
 
     def _parsed(self, text: str) -> "httpx.URL":
@@ -93,21 +93,21 @@ class HttpReceivers:
 
         schemes = ("https", "http") if self._development else ("https",)
         if len(text) > _LONGEST_URL or not text.isascii() or not text.isprintable() or " " in text:
-            raise WebhookRefused(f"the address is not a URL of at most {_LONGEST_URL} ASCII characters")
+            raise WebhookRefusedError(f"the address is not a URL of at most {_LONGEST_URL} ASCII characters")
         try:
             url, strict = httpx.URL(text), urlsplit(text)
             usual = _PORTS.get(url.scheme)
             host = url.raw_host.decode("ascii")
             differs = strict.hostname != host or (strict.port or usual) != (url.port or usual)
         except (httpx.InvalidURL, ValueError) as error:
-            raise WebhookRefused("the address is not a URL") from error
+            raise WebhookRefusedError("the address is not a URL") from error
         if url.scheme not in schemes:
-            raise WebhookRefused(f"the address must begin with {' or '.join(schemes)}://")
+            raise WebhookRefusedError(f"the address must begin with {' or '.join(schemes)}://")
         # What two readers of URLs understand differently is made to be misunderstood.
         if not host or differs or "\\" in text:
-            raise WebhookRefused("the address names no host clearly")
+            raise WebhookRefusedError("the address names no host clearly")
         if url.userinfo or url.fragment:
-            raise WebhookRefused("the address may have neither credentials nor a fragment")
+            raise WebhookRefusedError("the address may have neither credentials nor a fragment")
         return url
 
     def _allows(self, address: Address) -> bool:

@@ -10,7 +10,7 @@ from contracts.api.base import ListPage
 from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 from orchestrator.webhooks.service import WebhookService
@@ -34,7 +34,7 @@ class WebhookRequest(Body):
     kinds: Annotated[tuple[str, ...], Field(max_length=50)] = ()
 
 
-@router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(holds_a_secret)])
+@router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookSecretResponse:
     """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
     made, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
@@ -45,7 +45,7 @@ def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Cal
 def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookResponse]:
     """All webhooks, by number."""
     page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
-    return _WEBHOOKS.answer(page.shown_as(WebhookResponse.model_validate))
+    return _WEBHOOKS.to_response(page.map(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
@@ -67,7 +67,7 @@ def list_deliveries(
     """A webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
     page = services[WebhookService].deliveries(webhook, paging.after(listing), paging.limit)
-    return listing.answer(page.shown_as(DeliveryResponse.model_validate))
+    return listing.to_response(page.map(DeliveryResponse.model_validate))
 
 
 @router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)

@@ -16,7 +16,7 @@ from sqlalchemy import func, select
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound, Unavailable, UnprocessableError
+from orchestrator.common.errors import NotFoundError, UnavailableError, UnprocessableError
 from orchestrator.common.pagination import NEWEST, Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
@@ -63,7 +63,7 @@ class WebhookService:
             UnprocessableError: a kind is none, or there are too many webhooks.
         """
         if self.key is None:
-            raise Unavailable("webhooks are off: the hub's webhook_key_file is not set")
+            raise UnavailableError("webhooks are off: the hub's webhook_key_file is not set")
         for kind in kinds:
             if not is_kind_pattern(kind):
                 raise UnprocessableError(
@@ -118,7 +118,7 @@ class WebhookService:
         with self.database.read() as unit:
             _subscription(unit, subscription)
             found = unit.scalars(query.order_by(Delivery.id.desc()).limit(limit + 1)).all()
-        return Page.of(found, limit, lambda delivery: (delivery.id,))
+        return Page.from_rows(found, limit, lambda delivery: (delivery.id,))
 
     def replay(self, subscription: int, delivery: int) -> Delivery:
         """Deliver once more, under the same message id, whatever became of it. Raises NotFound."""
@@ -126,7 +126,7 @@ class WebhookService:
         with self.database.write() as unit:
             found = unit.get(Delivery, delivery)
             if found is None or found.subscription != subscription:
-                raise NotFound(f"webhook {subscription} has no delivery {delivery}")
+                raise NotFoundError(f"webhook {subscription} has no delivery {delivery}")
             found.status, found.attempts = DeliveryStatus.PENDING, 0
             found.next_unix_s = found.changed_unix_s = now_unix_s
         return found
@@ -135,7 +135,7 @@ class WebhookService:
 def _subscription(unit: UnitOfWork, subscription: int) -> Subscription:
     found = unit.get(Subscription, subscription)
     if found is None:
-        raise NotFound(f"there is no webhook {subscription}")
+        raise NotFoundError(f"there is no webhook {subscription}")
     return found
 
 

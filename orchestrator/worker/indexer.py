@@ -13,7 +13,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
-from orchestrator.events.rules import Announcement, announcements_of
+from orchestrator.events.rules import Announcement, translate_chain_event
 from orchestrator.identity.revocation import revoke_node, revoke_replaced_signers
 
 _BATCH_BLOCKS = 500
@@ -222,7 +222,7 @@ class Indexer:
 
     def _announce(self, unit: UnitOfWork, batch: _Batch) -> None:
         for indexed in batch.events:
-            for announcement in announcements_of(indexed.event):
+            for announcement in translate_chain_event(indexed.event):
                 unit[StreamRepository].append(announcement, self.clock.now_unix_s())
                 logger.info("%s", _format_announcement(announcement))
 

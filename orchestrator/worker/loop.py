@@ -24,10 +24,10 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import RpcHealthCheck
 from orchestrator.common.clock import Clock, SystemClock
-from orchestrator.common.errors import RecordsUnavailable
-from orchestrator.composition import build_deliveries, open_artifacts, open_database, open_outlet
+from orchestrator.common.errors import DatabaseUnavailableError
+from orchestrator.composition import build_deliveries, load_webhook_config, open_artifacts, open_database
 from orchestrator.database import Database
-from orchestrator.database.lease.service import LeasedDatabase, LeaseLost, WorkerLease
+from orchestrator.database.lease.service import LeasedDatabase, LeaseLostError, WorkerLease
 from orchestrator.governance.council.service import release_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
@@ -93,9 +93,9 @@ class Worker:
                     interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
                 failures = 0
                 self.metrics.record_success()
-            except LeaseLost:
+            except LeaseLostError:
                 logger.warning("another worker has taken the lease: this one stops what it was at")
-            except (ChainError, RecordsUnavailable) as error:
+            except (ChainError, DatabaseUnavailableError) as error:
                 failures += 1
                 self.metrics.record_failure()
                 logger.warning("trying again: %s", error)
@@ -111,7 +111,7 @@ class Worker:
         if self.webhooks is not None:
             self.webhooks.close()
         if self.lease is not None:
-            with suppress(RecordsUnavailable):  # it runs out by itself
+            with suppress(DatabaseUnavailableError):  # it runs out by itself
                 self.lease.release()
 
     def run_once(self) -> bool:
@@ -121,7 +121,7 @@ class Worker:
         nodes send hurries less: what comes together shares a transaction.
 
         Raises:
-            LeaseLost: another worker took it meanwhile; nothing was done after that.
+            LeaseLostError: another worker took it meanwhile; nothing was done after that.
         """
         self._is_standby = self.lease is not None and not self.lease.hold()
         if self._is_standby:
@@ -176,7 +176,7 @@ def build_worker(settings: Settings) -> Worker:
     lease = WorkerLease(plain_database, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
     database = LeasedDatabase(plain_database, lease)
     coordinators = _coordinators(settings, database, clock, lease)
-    outlet = open_outlet(settings)
+    outlet = load_webhook_config(settings)
     leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))
     return Worker(
         indexer=Indexer(database, reader, clock, deployment.block, settings.confirmations),

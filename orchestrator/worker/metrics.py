@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from orchestrator.chain.ports import ChainError, ChainReader
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import Database
 
 
@@ -70,7 +70,7 @@ class _ChainCollector(Collector):
         try:
             with self._database.read() as unit:
                 last = unit[ProjectionRepository].last_block()
-        except RecordsUnavailable:
+        except DatabaseUnavailableError:
             return
         if last is not None:
             behind = max(0, head - last.number)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from orchestrator.chain.ports import Block, ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.worker.indexer import Indexer
@@ -65,7 +65,7 @@ class ProjectionRepair:
                         return first_difference(
                             stored[ProjectionRepository].rows(), unit[ProjectionRepository].rows()
                         ), until
-        raise Conflict(
+        raise ConflictError(
             "the projection moves on faster than the chain can be read here; ask again",
             code="projection_moves",
         )
@@ -78,7 +78,7 @@ class ProjectionRepair:
 
         Raises:
             ChainError: the chain does not answer, or moved while it was read.
-            LeaseLost: the worker took the lease back; nothing was changed.
+            LeaseLostError: the worker took the lease back; nothing was changed.
         """
         if (last := self._last_block_on_chain()) is not None:
             self.replica.follow(last)

@@ -21,7 +21,7 @@ from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.audit_context import Attempt, Deed
+from orchestrator.web.access.audit_context import AuditAction, AuditContext
 
 logger = logging.getLogger(__name__)
 
@@ -70,8 +70,8 @@ class RetentionService:
         with self.database.write() as unit:
             if is_referenced(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
                 return False
-            deed = Deed(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
-            attempt = Attempt(lambda: deed, principal="retention", role="host")
+            action = AuditAction(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
+            attempt = AuditContext(lambda: action, principal="retention", role="host")
             unit[AuditRepository].append(attempt.entry("done", self.clock.now_unix_s()))
         return True
 

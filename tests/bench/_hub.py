@@ -75,7 +75,7 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
     port = free_ports(1)[0]
     environment = {
         "COLLEGIUM_MODE": "development",
-        "COLLEGIUM_REQUEST_LIMIT": "100000000/minute",
+        "COLLEGIUM_RATE_LIMIT": "100000000/minute",
         "COLLEGIUM_DATABASE_URL": database_url,
         "COLLEGIUM_ARTIFACT_FOLDER": str(folder / "artifacts"),
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),

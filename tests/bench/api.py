@@ -39,7 +39,7 @@ def _measure(folder: Path) -> list[Row]:
     rig.close()
     port = free_ports(1)[0]
     empty = [sys.executable, _empty_app.__file__, str(port)]
-    with served_hub(folder, COLLEGIUM_REQUEST_LIMIT=NO_LIMIT) as hub, process(empty, folder) as running:
+    with served_hub(folder, COLLEGIUM_RATE_LIMIT=NO_LIMIT) as hub, process(empty, folder) as running:
         wait_until_it_answers(f"http://127.0.0.1:{port}/empty", running)
         ours, theirs = list[Load](), list[Load]()
         for _ in range(SLICES + 1):

@@ -220,7 +220,7 @@ def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) ->
     port = free_ports(1)[0]
     environment = os.environ | {
         "COLLEGIUM_MODE": "development",
-        "COLLEGIUM_REQUEST_LIMIT": "100000000/minute",
+        "COLLEGIUM_RATE_LIMIT": "100000000/minute",
         "COLLEGIUM_DATABASE_URL": database_url,
         "COLLEGIUM_ARTIFACT_FOLDER": str(folder / "artifacts"),
         "COLLEGIUM_RPC_URL": anvil.rpc_url,

@@ -26,7 +26,7 @@ from contracts.task import TaskSpec
 from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.users import UserService
 from tests.browser.chromium import Tabs, served, violations
 from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.chain.anvil import running_anvil
@@ -127,7 +127,7 @@ def whole(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 def admin(whole: Consortium) -> Page:
     """The first one gets a link as `collegium dashboard-link --user` makes it."""
     return whole.with_passkey(
-        PeopleService(whole.hub.database, whole.hub.clock).link_from_here("Ada", is_new_admin=True).url
+        UserService(whole.hub.database, whole.hub.clock).create_local_link("Ada", is_new_admin=True).url
     )
 
 

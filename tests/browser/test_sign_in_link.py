@@ -19,10 +19,8 @@ def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
     url = f"http://localhost:{port}"
     rig = Rig(tmp_path, options=AppOptions(limits=NO_LIMITS, public_url=url))
     rig.admit_networks()
-    person = rig.post("/v1/people", {"name": "Ada", "role": "operator", "node": NETWORKS[0].address})[
-        "person"
-    ]
-    link = rig.post(f"/v1/people/{person}/links", {})["url"]
+    user = rig.post("/v1/users", {"name": "Ada", "role": "operator", "node": NETWORKS[0].address})["user"]
+    link = rig.post(f"/v1/users/{user}/links", {})["url"]
     with served(rig.app, port):
         page = tabs.open(url)
         authenticator = page.context.new_cdp_session(page)
@@ -44,5 +42,5 @@ def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
         assert rig.admin.delete("/v1/tokens/current").status_code == 204
         page.goto("/account")
         expect(page).to_have_url(f"{url}/login")
-        assert rig.auditor.get("/v1/people").json()["items"][0]["passkeys"] == []
+        assert rig.auditor.get("/v1/users").json()["items"][0]["passkeys"] == []
     rig.close()

@@ -14,7 +14,7 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import OutboxRules, RelayRotation
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.worker.indexer import Indexer
@@ -64,7 +64,7 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
         before = world.web3.eth.get_transaction_count(world.lane.sender)
         try:
             rotate(node, str(Account.create().address))
-        except TooManyRequests:
+        except TooManyRequestsError:
             assert world.web3.eth.get_transaction_count(world.lane.sender) == before
         else:
             block = world.web3.eth.get_block("latest")

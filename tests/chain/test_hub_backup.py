@@ -14,7 +14,7 @@ from deploy.hub import restore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.cli.server import audit_local_operation
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import NotAllowed
+from orchestrator.common.errors import NotAllowedError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord
@@ -143,7 +143,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     # No worker has run since the restore.
     with closing(open_database(hub.settings)) as database, database.read() as unit:
         assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
-        with pytest.raises(NotAllowed):
+        with pytest.raises(NotAllowedError):
             require_not_dismissed(unit, node)
     hub.done("dashboard-link", "--user", "Ada")
 

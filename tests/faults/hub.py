@@ -27,10 +27,10 @@ from orchestrator.app import create_app_from_environment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
-from orchestrator.web.idempotency.service import RUNNING_S
+from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
 from tests.faults.chain import Chain
 from tests.faults.mortal import Death, run_worker, serve_api
 from tests.support.flower_rig import free_port
@@ -212,7 +212,7 @@ class Hub:
         assert self.api_process.exitcode == -signal.SIGKILL, (self.folder / "api.log").read_text()
         self.api_deaths += 1
         # The claims that the dead process left behind are not waited for.
-        self._api_clock_offset_s.value += RUNNING_S
+        self._api_clock_offset_s.value += CLAIM_TIMEOUT_S
         self.start_api(self.next_api_death())
         return True
 
@@ -423,7 +423,7 @@ class Hub:
 
     def has_nothing_left(self) -> bool:
         """Whether everything that was recorded for the chain has come to its end."""
-        with suppress(RecordsUnavailable), self.database.read() as unit:
+        with suppress(DatabaseUnavailableError), self.database.read() as unit:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
         return False
 
@@ -437,7 +437,7 @@ class Hub:
         return -1 if block is None else block.number
 
     def _last_block(self) -> Block | None:
-        with suppress(RecordsUnavailable), self.database.read() as unit:
+        with suppress(DatabaseUnavailableError), self.database.read() as unit:
             return unit[ProjectionRepository].last_block()
         return None
 

@@ -47,7 +47,7 @@ class Tally:
         return [attempt for attempt in self.attempts if not attempt.refused]
 
     def lines(self) -> list[str]:
-        """For people: a line for each attacker."""
+        """For users: a line for each attacker."""
         made = Counter(attempt.attacker for attempt in self.attempts)
         refused = Counter(attempt.attacker for attempt in self.attempts if attempt.refused)
         return [f"{name:<18} {count:>6} attempts, {refused[name]:>6} refused" for name, count in made.items()]

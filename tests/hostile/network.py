@@ -14,7 +14,7 @@ from tier_global.keys import SigningKey
 
 NAME = "hostile network"
 ADDRESS = "127.0.0.68"
-OF_ITS_OWN = frozenset({"get_current_token", "revoke_current_token", "createDashboardTicket"})
+OF_ITS_OWN = frozenset({"get_current_token", "revoke_current_token", "create_ticket"})
 """They say nothing about others; the second would end the attack."""
 SECRET_SITE = "ward that nobody else may know of"
 

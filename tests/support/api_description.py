@@ -8,8 +8,8 @@ from tests.support.paths import REPOSITORY
 FILE = REPOSITORY / "docs" / "openapi.json"
 
 if __name__ == "__main__":
-    from orchestrator.app import describe_app
+    from orchestrator.app import build_openapi_schema
 
-    FILE.write_text(json.dumps(describe_app(), indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
+    FILE.write_text(json.dumps(build_openapi_schema(), indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
 
 DESCRIPTION: dict[str, Any] = json.loads(FILE.read_text(encoding="utf-8"))

@@ -22,10 +22,10 @@ from orchestrator.governance.enrolment.service import EnrolmentService, invite_d
 from orchestrator.governance.members.status import StatusService
 from orchestrator.governance.members.withdrawals import WithdrawalService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.identity.users import PeopleService, PersonOrder
+from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.rounds.comments.service import CommentRequest, CommentService
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.audit_context import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from tests.support.dashboard_story import (
@@ -86,8 +86,8 @@ PAGES = (
     Shown("hand-in", "/council/{action}/signatures"),
     Shown("ledger", "/ledger"),
     Shown("audit", "/audit", "auditor"),
-    Shown("people", "/settings/people"),
-    Shown("person-new", "/settings/people/new"),
+    Shown("users", "/settings/users"),
+    Shown("user-new", "/settings/users/new"),
     Shown("access", "/settings/access"),
     Shown("access-new", "/settings/access/new"),
     Shown("messages", "/settings/messages"),
@@ -106,9 +106,9 @@ def operator_of(node: str) -> Principal:
     return Principal(f"{NAMES.get(node, node).split()[0].lower()}-operations", "operator", 1 << 40, node)
 
 
-def by(who: Principal, operation: str, task: int | None = None, node: str | None = None) -> Attempt:
+def by(who: Principal, operation: str, task: int | None = None, node: str | None = None) -> AuditContext:
     """What the audit log says of the next change."""
-    return Attempt(lambda: Deed(operation, "none", task, None, node), who.name, who.role)
+    return AuditContext(lambda: AuditAction(operation, "none", task, None, node), who.name, who.role)
 
 
 def declare(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
@@ -120,13 +120,13 @@ def declare(services: Services, node: str, problem: str | None = None, days_left
     ]
     ends_unix_s = services.clock.now_unix_s() + days_left * DAY_S
     status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": ends_unix_s})
-    with attempting(by(operator_of(node), "report_sites", node=node)):
+    with audit_as(by(operator_of(node), "report_sites", node=node)):
         services[StatusService].report(operator_of(node), node, status)
 
 
 def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
     """A network is invited, and asks to join."""
-    with attempting(by(ADMIN, "invite_network")):
+    with audit_as(by(ADMIN, "invite_network")):
         secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
     node = derive_address(key)
     statement = Enrolment(
@@ -162,14 +162,14 @@ def tell(story: Story, app: FastAPI) -> str:
             story.vote(number, scores)
         story.evaluate(number, correct)
     story.fine(3, BIRS)
-    with attempting(by(operator_of(BIRS), "explain_fault", TASK, BIRS)):
+    with audit_as(by(operator_of(BIRS), "explain_fault", TASK, BIRS)):
         said = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
         services[CommentService].comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
     _second_task(story, services)
-    with attempting(by(operator_of(AARE), "report_withdrawal", TASK, AARE)):
+    with audit_as(by(operator_of(AARE), "report_withdrawal", TASK, AARE)):
         services[WithdrawalService].report(operator_of(AARE), AARE, TASK, 3, 2)
     apply(services)
-    with attempting(by(ADMIN, "pause_task", 2)):
+    with audit_as(by(ADMIN, "pause_task", 2)):
         action = services[GovernanceActionService].change_task(Pause(task=2), None)
     services[GovernanceActionService].submit(action.file.signed(MEMBER_KEYS[0]), is_admin=False)
     for name, role, node in (
@@ -177,8 +177,8 @@ def tell(story: Story, app: FastAPI) -> str:
         ("privacy", "auditor", None),
         ("it", "operator", BIRS),
     ):
-        with attempting(by(ADMIN, "add_person")):
-            services[PeopleService].add(ADMIN, PersonOrder(name=name, role=role, node=node))
+        with audit_as(by(ADMIN, "create_user")):
+            services[UserService].add(ADMIN, UserCreateRequest(name=name, role=role, node=node))
     services[TokenService].issue("auditor", "monitoring")
     with story.at_once():
         story.train(4)
@@ -199,7 +199,7 @@ def _second_task(story: Story, services: Services) -> None:
         unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
     story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))
     story.happen(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
-    with attempting(by(operator_of(CASSARATE), "decline_task", 2, CASSARATE)):
+    with audit_as(by(operator_of(CASSARATE), "decline_task", 2, CASSARATE)):
         said = CommentRequest(reason="Our radiology writes no structured reports.")
         services[CommentService].decline(operator_of(CASSARATE), 2, CASSARATE, said)
 

@@ -1,4 +1,4 @@
-"""A consortium's life as the chain would tell it, for tests of what people are shown.
+"""A consortium's life as the chain would tell it, for tests of what users are shown.
 
 Events go through the real indexer into a real database, calls into the real outbox; only the chain is a
 script.
@@ -34,7 +34,7 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.composition import WebhookOutlet
+from orchestrator.composition import WebhookConfig
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.tables import EvaluationRecord
@@ -405,7 +405,7 @@ def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) 
     return client
 
 
-def app_over(story: Story, outlet: WebhookOutlet | None = None, **options: Any) -> FastAPI:
+def app_over(story: Story, outlet: WebhookConfig | None = None, **options: Any) -> FastAPI:
     """The hub's real application over the story's records."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
     return create_app(story.database, story.artifacts, DEPLOYMENT, story, outlet, chosen)

@@ -20,7 +20,7 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import ChainError, OutboxRules, TransactionLane
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.rules import SignatureClaim
-from orchestrator.composition import WebhookOutlet, build_deliveries
+from orchestrator.composition import WebhookConfig, build_deliveries
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.identity.tokens import TokenService
@@ -52,7 +52,7 @@ from tests.support.orchestrator_rig import (
 
 DOMAIN = DEPLOYMENT.rounds_domain
 ARTIFACT_LIMIT_BYTES = 1 << 16
-NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", refusal_pause_s=0.0)
+NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", auth_failure_interval_s=0.0)
 """A test asks as often as it likes, all from one address."""
 _NO_LIMITS = AppOptions(limits=NO_LIMITS)
 TURNS = 60
@@ -129,10 +129,10 @@ class Rig:
         folder: Path,
         database_url: str | None = None,
         prepare: Callable[[FastAPI], None] = lambda _: None,
-        outlet: WebhookOutlet | None = None,
+        outlet: WebhookConfig | None = None,
         options: AppOptions = _NO_LIMITS,
     ) -> None:
-        self.outlet = outlet or WebhookOutlet()
+        self.outlet = outlet or WebhookConfig()
         self.database_url = database_url or new_database(folder)
         self.clock = ClockDouble()
         self.chain = ChainDouble()
@@ -214,7 +214,7 @@ class Rig:
         lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,
-        outlet: WebhookOutlet,
+        outlet: WebhookConfig,
     ) -> Worker:
         return Worker(
             lease=lease,

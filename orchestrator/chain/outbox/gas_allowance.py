@@ -12,7 +12,7 @@ from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.outbox.service import enqueue_with_existing
 from orchestrator.chain.ports import NodeMessageCall, RelayApproval, RoundMessageCall
 from orchestrator.common.clock import DAY_S
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.database import UnitOfWork
 
 CallForNode = NodeMessageCall | RoundMessageCall
@@ -47,7 +47,7 @@ class GasAllowance:
         if spent < self.daily_gas:
             return
         tomorrow_unix_s = today_unix_s + DAY_S
-        raise TooManyRequests(
+        raise TooManyRequestsError(
             f"the hub has paid {spent} gas today for what {node} had sent, and pays {self.daily_gas} a day; "
             f"it pays again from {datetime.fromtimestamp(tomorrow_unix_s, UTC):%Y-%m-%d %H:%M} UTC. Any "
             "account with gas can send the same message and signature to the contract before that",

@@ -22,7 +22,7 @@ from orchestrator.chain.outbox.rules import (
 )
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.chain.ports import Call
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.database import Repository
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))
@@ -248,9 +248,9 @@ class OutboxRepository(Repository):
         try:
             result = cast(CursorResult[Any], self._session.execute(statement, parameters))
         except IntegrityError as error:
-            raise Conflict("another intent holds the place of one of them in the slot") from error
+            raise ConflictError("another intent holds the place of one of them in the slot") from error
         if result.rowcount != len(intents):
-            raise Conflict(f"some of {len(intents)} intents are no longer {expected.value}")
+            raise ConflictError(f"some of {len(intents)} intents are no longer {expected.value}")
 
 
 def _values(intent: Intent) -> dict[str, Any]:

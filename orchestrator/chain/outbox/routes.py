@@ -8,7 +8,7 @@ from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.pagination import Listing, PagingOfRequest
@@ -33,8 +33,8 @@ def list_intents(
     before = paging.number(listing, NEWEST)
     with services.database.read() as unit:
         found = unit[OutboxRepository].newest_before(before, paging.limit + 1, status=status, task=task)
-    return listing.answer(
-        Page.of(found, paging.limit, lambda intent: (intent.id,)).shown_as(build_intent_response)
+    return listing.to_response(
+        Page.from_rows(found, paging.limit, lambda intent: (intent.id,)).map(build_intent_response)
     )
 
 
@@ -48,5 +48,5 @@ def get_intent(
     with services.database.read() as unit:
         found = unit[OutboxRepository].by_id(intent)
     if found is None:
-        raise NotFound(f"there is no intent {intent}")
+        raise NotFoundError(f"there is no intent {intent}")
     return build_intent_response(found)

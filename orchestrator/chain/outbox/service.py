@@ -38,7 +38,7 @@ from orchestrator.chain.ports import (
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.correlation import correlation_id
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.common.tracing import Attribute, span
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
@@ -73,7 +73,7 @@ def enqueue_with_existing(
         return unit[OutboxRepository].requeue(known, call, now_unix_s, correlation_id())
     if known.call == call:
         return known
-    raise Conflict("another request of the same kind was recorded before this one")
+    raise ConflictError("another request of the same kind was recorded before this one")
 
 
 class _DeferredError(Exception):
@@ -135,7 +135,7 @@ class OutboxProcessor:
                     failures += 1
                     if failures >= _MAX_FAILURES or failures == len(jobs):
                         raise
-                except Conflict as error:
+                except ConflictError as error:
                     # Another worker moved it first; the next pass sees its new state.
                     logger.info("the outbox looks again: %s", error)
                 except _DeferredError as error:

@@ -29,7 +29,7 @@ from sqlalchemy.orm import Session
 from orchestrator.chain.projection.document_kinds import KINDS, Label, extract_labels
 from orchestrator.chain.projection.state import Projected, build_state_key
 from orchestrator.chain.projection.tables import DOCUMENTS, LABELS
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 
 Body = TypeVar("Body")
 
@@ -50,7 +50,7 @@ _ADD_LABEL = text(
 
 
 class DocumentStore:
-    """The documents of one session. Reading one that does not fit its type raises RecordsUnavailable."""
+    """The documents of one session. Reading one that does not fit its type raises DatabaseUnavailableError."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -211,6 +211,6 @@ def _parse(kind: type[Body], texts: Iterable[str]) -> list[Body]:
     try:
         return list(map(_adapter(KINDS[kind]).validate_json, texts))
     except ValidationError as error:
-        raise RecordsUnavailable(
+        raise DatabaseUnavailableError(
             f"a stored {KINDS[kind]} cannot be read by this version; run `collegium projection rebuild`"
         ) from error

@@ -3,7 +3,7 @@
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 
 
@@ -11,7 +11,7 @@ def require_task(unit: UnitOfWork, task: int) -> TaskState:
     """A task as projected. Raises NotFound."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
-        raise NotFound(f"the chain has no task {task}")
+        raise NotFoundError(f"the chain has no task {task}")
     return state
 
 
@@ -19,7 +19,7 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
     """A round as projected. Raises NotFound."""
     state = unit[ProjectionRepository].round(task, round_number)
     if state is None:
-        raise NotFound(f"task {task} has no round {round_number}")
+        raise NotFoundError(f"task {task} has no round {round_number}")
     return state
 
 
@@ -27,7 +27,7 @@ def require_node(unit: UnitOfWork, node: str) -> NodeState:
     """A node as projected. Raises NotFound."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
-        raise NotFound(f"node {node} was never admitted", code="unknown_node")
+        raise NotFoundError(f"node {node} was never admitted", code="unknown_node")
     return state
 
 

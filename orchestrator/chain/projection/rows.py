@@ -10,7 +10,7 @@ from sqlalchemy import Column, ColumnElement, String, insert, select
 from sqlalchemy.orm import Session
 
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
-from orchestrator.database.base import by_bytes
+from orchestrator.database.base import collate_binary
 
 _ROWS_PER_BATCH = 500
 
@@ -50,7 +50,7 @@ def insert_rows(session: Session, rows: Iterable[ProjectionRow]) -> None:
 
 
 def _in_order(session: Session, column: Column[Any]) -> ColumnElement[Any]:
-    return by_bytes(session, column) if isinstance(column.type, String) else column
+    return collate_binary(session, column) if isinstance(column.type, String) else column
 
 
 def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[ProjectionRow]) -> str | None:

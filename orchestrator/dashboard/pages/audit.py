@@ -18,12 +18,12 @@ from orchestrator.dashboard.rendering import words_for
 from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.routes import stream_download
-from orchestrator.web.bodies import WithoutNull
+from orchestrator.web.bodies import NoNullBytes
 
 router = APIRouter(prefix="/audit", route_class=HtmlRoute, include_in_schema=False)
 
 _ROWS = 50
-_Text = Annotated[str, Field(max_length=200), WithoutNull]
+_Text = Annotated[str, Field(max_length=200), NoNullBytes]
 _EMPTY_IS_NONE = BeforeValidator(lambda value: value.strip() or None if isinstance(value, str) else value)
 
 

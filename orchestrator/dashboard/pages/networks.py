@@ -70,7 +70,7 @@ def invite(visit: Visitor) -> Response:
 
 @router.get("/networks/{node}", name="get_node")
 def show_network(node: NodeInPath, visit: Visitor) -> Response:
-    """One network. Its hospitals are for the consortium's people, and for its own operators."""
+    """One network. Its hospitals are for the consortium's users, and for its own operators."""
     is_open = visit.session.node in (None, node)
     with visit.reading() as whole:
         unit = whole.unit

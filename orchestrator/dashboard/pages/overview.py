@@ -8,7 +8,7 @@ from fastapi.responses import Response
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
-from orchestrator.common.errors import Unavailable
+from orchestrator.common.errors import UnavailableError
 from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.html_route import HtmlRoute
@@ -36,7 +36,9 @@ _TOLD = (
 def show_overview(visit: Visitor) -> Response:
     """What needs me, what happens if nobody decides, and what is degraded."""
     if missing := missing_vendor_files():
-        raise Unavailable(f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`")
+        raise UnavailableError(
+            f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"
+        )
     with visit.reading() as whole:
         living = [task for task in whole.tasks.values() if task.ended_unix_s is None]
         ended = [task for task in whole.tasks.values() if task.ended_unix_s is not None]
@@ -62,10 +64,10 @@ def show_ledger(
         found = whole.unit[OutboxRepository].newest_before(
             before, _ROWS + 1, status=status or None, task=None
         )
-        intents = Page.of(found, _ROWS, lambda intent: (intent.id,))
+        intents = Page.from_rows(found, _ROWS, lambda intent: (intent.id,))
         return visit.page(
             "ledger",
             whole=whole,
             faults=[build_fault_response(whole.unit, each) for each in whole.chain.newest_faults(_ROWS)],
-            intents=intents.shown_as(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
+            intents=intents.map(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
         )

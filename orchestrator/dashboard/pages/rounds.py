@@ -8,7 +8,7 @@ from fastapi.responses import Response
 from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.pages.tasks import about
@@ -68,7 +68,7 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
             (each for each in build_round_response(unit, state, {}, 0).faults if each.node == node), None
         )
         if fault is None:
-            raise NotFound("this network has no fault in that round")
+            raise NotFoundError("this network has no fault in that round")
         missed = build_absences(state, load_absence_notes(unit, task, round_number, round_number))
         comments = load_comments(unit, visit.session, [(task, round_number)])
         faults = whole.chain.results("fault", (), _MAX_FAULTS, None, node)

@@ -1,4 +1,4 @@
-"""Who may do what: people, access for programs, messages to other systems; one's own passkeys."""
+"""Who may do what: users, access for programs, messages to other systems; one's own passkeys."""
 
 from collections.abc import Callable
 from typing import Annotated
@@ -8,14 +8,14 @@ from fastapi import APIRouter, Path, Query
 from fastapi.responses import JSONResponse, Response
 from sqlalchemy import func, select
 
-from contracts.api.identity import PersonResponse, TokenSecretResponse
+from contracts.api.identity import TokenSecretResponse, UserResponse
 from contracts.api.nodes import NodeResponse
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import passkeys_of
 from orchestrator.dashboard.visit import Visit, Visitor, form_at
-from orchestrator.identity.tables import PersonRecord
-from orchestrator.identity.tokens import TokenOrder, TokenService
-from orchestrator.identity.users import PeopleService, PersonOrder
+from orchestrator.identity.tables import UserRecord
+from orchestrator.identity.tokens import TokenCreateRequest, TokenService
+from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.permissions import require_fresh
 from orchestrator.webhooks.routes import WebhookRequest
@@ -25,61 +25,62 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 After = Annotated[int, Query(ge=0, lt=1 << 63)]
-_PEOPLE, _ACCESS, _MESSAGES = "/settings/people", "/settings/access", "/settings/messages"
+_USERS, _ACCESS, _MESSAGES = "/settings/users", "/settings/access", "/settings/messages"
 _ROWS = 50
 
 
-@router.get(_PEOPLE, name="list_people")
-def show_people(visit: Visitor, after: After = 0) -> Response:
+@router.get(_USERS, name="list_users")
+def show_users(visit: Visitor, after: After = 0) -> Response:
     """Who can sign in, and which group of the identity provider gives which role."""
-    page, options = visit.services[PeopleService].list((after,), _ROWS), visit.services[AppOptions]
+    page, options = visit.services[UserService].list((after,), _ROWS), visit.services[AppOptions]
     groups = () if options.identity_provider is None else options.roles.grants
     with visit.reading() as whole:
         counts = dict(
-            whole.unit.execute(select(PersonRecord.role, func.count()).group_by(PersonRecord.role)).all()
+            whole.unit.execute(select(UserRecord.role, func.count()).group_by(UserRecord.role)).all()
         )
-        return visit.page("settings/people", whole=whole, page=page, groups=groups, counts=counts)
+        return visit.page("settings/users", whole=whole, page=page, groups=groups, counts=counts)
 
 
-@form_at(router, _PEOPLE + "/new", "add_person")
-def add_person(visit: Visitor) -> Response:
+@form_at(router, _USERS + "/new", "create_user")
+def create_user(visit: Visitor) -> Response:
     """Add somebody, and show the link that they need."""
     _require_fresh(visit)
 
     def add() -> Response:
         return _link(
-            visit, visit.services[PeopleService].add(visit.session, visit.fields(PersonOrder, **_role(visit)))
+            visit,
+            visit.services[UserService].add(visit.session, visit.fields(UserCreateRequest, **_role(visit))),
         )
 
-    return visit.take("settings/new_person", add, members=_members(visit))
+    return visit.take("settings/new_user", add, members=_members(visit))
 
 
-@form_at(router, _PEOPLE + "/{person}/link", "create_person_link")
-def make_link(person: Number, visit: Visitor) -> Response:
+@form_at(router, _USERS + "/{user}/link", "create_user_link")
+def make_link(user: Number, visit: Visitor) -> Response:
     """For somebody who has lost a passkey."""
     _require_fresh(visit)
-    found = visit.services[PeopleService].get(person)
-    return visit.ask("link", _PEOPLE, lambda: _link(visit, found), name=found.name)
+    found = visit.services[UserService].get(user)
+    return visit.ask("link", _USERS, lambda: _link(visit, found), name=found.name)
 
 
-@form_at(router, _PEOPLE + "/{person}/removal", "remove_person")
-def remove_person(person: Number, visit: Visitor) -> Response:
+@form_at(router, _USERS + "/{user}/removal", "delete_user")
+def delete_user(user: Number, visit: Visitor) -> Response:
     """And sign them out."""
-    people = visit.services[PeopleService]
+    users = visit.services[UserService]
     return _ask(
         visit,
-        "remove-person",
-        _PEOPLE,
-        lambda: people.remove(visit.session, person),
-        name=people.get(person).name,
+        "remove-user",
+        _USERS,
+        lambda: users.remove(visit.session, user),
+        name=users.get(user).name,
     )
 
 
-@form_at(router, _PEOPLE + "/{person}/passkeys/{passkey}/removal", "remove_passkey")
-def remove_passkey(person: Number, passkey: Number, visit: Visitor) -> Response:
+@form_at(router, _USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
+def remove_passkey(user: Number, passkey: Number, visit: Visitor) -> Response:
     """One's own, or as an admin anybody's."""
-    people, back = visit.services[PeopleService], "/account" if visit.session.person == person else _PEOPLE
-    return _ask(visit, "remove-passkey", back, lambda: people.remove_passkey(visit.session, person, passkey))
+    users, back = visit.services[UserService], "/account" if visit.session.user == user else _USERS
+    return _ask(visit, "remove-passkey", back, lambda: users.remove_passkey(visit.session, user, passkey))
 
 
 @router.get("/account", name="open_dashboard")
@@ -109,7 +110,7 @@ def add_passkey(visit: Visitor) -> Response:
 @router.get(_ACCESS, name="list_tokens")
 def show_access(visit: Visitor, after: After = 0) -> Response:
     """The tokens."""
-    page = visit.services[TokenService].list(visit.session, (after,), _ROWS, only_made=True)
+    page = visit.services[TokenService].list(visit.session, (after,), _ROWS, only_manual=True)
     with visit.reading() as whole:
         return visit.page("settings/access", whole=whole, page=page)
 
@@ -122,7 +123,9 @@ def create_token(visit: Visitor) -> Response:
     def make() -> Response:
         return _secret(
             visit,
-            visit.services[TokenService].create(visit.session, visit.fields(TokenOrder, **_role(visit))),
+            visit.services[TokenService].create(
+                visit.session, visit.fields(TokenCreateRequest, **_role(visit))
+            ),
         )
 
     return visit.take("settings/new_access", make, members=_members(visit))
@@ -180,9 +183,9 @@ def _require_fresh(visit: Visit) -> None:
 
 def _account(visit: Visit) -> dict[str, object]:
     session, passkeys = visit.session, passkeys_of(visit.services)
-    person = None if session.person is None else visit.services[PeopleService].get(session.person)
+    user = None if session.user is None else visit.services[UserService].get(session.user)
     return {
-        "person": person,
+        "user": user,
         "is_possible": passkeys.is_possible,
         "is_fresh": session.is_fresh(visit.services.clock.now_unix_s()),
     }
@@ -207,10 +210,10 @@ def _members(visit: Visit) -> list[NodeResponse]:
         return [each for each in whole.nodes.values() if each.admitted]
 
 
-def _link(visit: Visit, person: PersonResponse) -> Response:
-    ticket = visit.services[PeopleService].link(visit.session, person.person)
+def _link(visit: Visit, user: UserResponse) -> Response:
+    ticket = visit.services[UserService].create_link(visit.session, user.user)
     link = urljoin(visit.services[AppOptions].public_url, ticket.url)
-    return visit.page("settings/secret", kind="link", name=person.name, secret=link, back=_PEOPLE)
+    return visit.page("settings/secret", kind="link", name=user.name, secret=link, back=_USERS)
 
 
 def _secret(visit: Visit, token: TokenSecretResponse) -> Response:

@@ -106,9 +106,9 @@ ask-check-yes = Prüfen
 ask-link = Einen Anmeldelink für { $name } erzeugen?
 lead-ask-link = Wer ihn öffnet, kann unter diesem Namen einen Passkey anlegen. Ging ein Passkey verloren, entfernen Sie diesen auch.
 ask-link-yes = Link erzeugen
-ask-remove-person = { $name } entfernen?
-lead-ask-remove-person = Sitzungen und Passkeys der Person enden, ebenso alle Zugänge, Einladungen und Webhooks, die sie angelegt hat. Wer seinen Passkey über einen Link dieser Person bekam, braucht einen neuen Link, außer Ihnen. Entfernen Sie die Person auch bei Ihrem Anmeldedienst, falls Sie einen nutzen.
-ask-remove-person-yes = Entfernen
+ask-remove-user = { $name } entfernen?
+lead-ask-remove-user = Sitzungen und Passkeys der Person enden, ebenso alle Zugänge, Einladungen und Webhooks, die sie angelegt hat. Wer seinen Passkey über einen Link dieser Person bekam, braucht einen neuen Link, außer Ihnen. Entfernen Sie die Person auch bei Ihrem Anmeldedienst, falls Sie einen nutzen.
+ask-remove-user-yes = Entfernen
 ask-remove-passkey = Diesen Passkey entfernen?
 lead-ask-remove-passkey = Niemand kann sich mehr damit anmelden, und andere Sitzungen der Person enden. Zugänge, Passkeys, Einladungen und Webhooks, die damit angelegt wurden, enden ebenfalls.
 ask-remove-passkey-yes = Entfernen
@@ -139,7 +139,7 @@ export-log = Protokoll exportieren
 check-again = Neu prüfen …
 check-yourself = Selbst prüfen
 check-yourself-is = Sie müssen der Zentrale nicht glauben. Exportieren Sie das Protokoll und führen Sie das auf einem beliebigen Rechner aus, mit Ihrem eigenen Weg zum gemeinsamen Register. Die Nachweise einer Aufgabe stehen auf ihrer Seite.
-person-or-word = Person oder Wort
+user-or-word = Person oder Wort
 role = Rolle
 outcome-done = Ausgeführt
 from-day = Von (UTC)
@@ -196,10 +196,10 @@ did-sign_in_node = Meldete sich mit dem Schlüssel eines Verbunds an
 did-sign_out = Meldete sich ab
 did-add_passkey = Legte einen Passkey an
 did-remove_passkey = Entfernte einen Passkey
-did-add_person = Fügte eine Person hinzu
-did-remove_person = Entfernte eine Person
-did-create_person_link = Erzeugte einen Anmeldelink für eine Person
-did-createDashboardTicket = Erzeugte einen Anmeldelink
+did-create_user = Fügte eine Person hinzu
+did-delete_user = Entfernte eine Person
+did-create_user_link = Erzeugte einen Anmeldelink für eine Person
+did-create_ticket = Erzeugte einen Anmeldelink
 did-dashboard_link = Erzeugte einen Anmeldelink auf dem Rechner der Zentrale
 did-create_token = Legte einen Zugang an
 did-rotate_token = Erneuerte einen Zugang
@@ -771,7 +771,7 @@ lead-account-none = <strong>Legen Sie jetzt einen Passkey an.</strong> Ohne ihn 
 
 ## settings/frame.html
 
-tab-people = Personen
+tab-users = Personen
 tab-access = Zugänge für Programme
 tab-messages = Nachrichten an andere Systeme
 
@@ -805,11 +805,11 @@ of-what = Worüber
 of-decisions = Was eine Entscheidung braucht
 of-rounds = Runden, die enden
 
-## settings/new_person.html
+## settings/new_user.html
 
-lead-new-person = Sie erhalten einen Link, mit dem die Person einen Passkey anlegt. Wer über den Anmeldedienst Ihrer Organisation kommt, muss nicht hinzugefügt werden.
+lead-new-user = Sie erhalten einen Link, mit dem die Person einen Passkey anlegt. Wer über den Anmeldedienst Ihrer Organisation kommt, muss nicht hinzugefügt werden.
 add = Hinzufügen
-person-name = In lateinischen Buchstaben, so wie er im Prüfprotokoll stehen soll.
+user-name = In lateinischen Buchstaben, so wie er im Prüfprotokoll stehen soll.
 
 ## settings/parts.html
 
@@ -817,16 +817,16 @@ operator-of = Betrieb von { $name }
 may-auditor = Prüfung: liest alles
 may-admin = Verwaltung: entscheidet für das Konsortium
 
-## settings/people.html
+## settings/users.html
 
-lead-people = <strong>Die Zentrale kennt { $n ->
+lead-users = <strong>Die Zentrale kennt { $n ->
         [one] eine Person
        *[other] { $n } Personen
     } mit Namen; { $admins } davon { $admins ->
         [one] darf
        *[other] dürfen
     } für das Konsortium entscheiden.</strong>
-lead-people-none = <strong>Die Zentrale kennt noch niemanden mit Namen.</strong> Fügen Sie Personen hinzu, damit das Prüfprotokoll sagt, wer was tat.
+lead-users-none = <strong>Die Zentrale kennt noch niemanden mit Namen.</strong> Fügen Sie Personen hinzu, damit das Prüfprotokoll sagt, wer was tat.
 add-somebody = Jemanden hinzufügen
 signs-in-with = Meldet sich an mit
 last-here = Zuletzt benutzt

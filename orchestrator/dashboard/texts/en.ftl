@@ -107,9 +107,9 @@ ask-check-yes = Check it
 ask-link = Make a sign-in link for { $name }?
 lead-ask-link = Whoever opens it can make a passkey in that name. If a passkey was lost, remove that one too.
 ask-link-yes = Make the link
-ask-remove-person = Remove { $name }?
-lead-ask-remove-person = This revokes their sessions and passkeys, and all tokens, invitations and webhooks that they created. People who got their passkey through this person's link need a new link, except you. With single sign-on, also remove the person at your identity provider.
-ask-remove-person-yes = Remove
+ask-remove-user = Remove { $name }?
+lead-ask-remove-user = This revokes their sessions and passkeys, and all tokens, invitations and webhooks that they created. People who got their passkey through this user's link need a new link, except you. With single sign-on, also remove the user at your identity provider.
+ask-remove-user-yes = Remove
 ask-remove-passkey = Remove this passkey?
 lead-ask-remove-passkey = Nobody can sign in with it any more, and other sessions of its owner end. Tokens, passkeys, invitations and webhooks that were created with it are revoked too.
 ask-remove-passkey-yes = Remove
@@ -140,7 +140,7 @@ export-log = Export the log
 check-again = Check it again …
 check-yourself = Check it yourself
 check-yourself-is = You need not believe the hub. Export the log, and run this on any machine, with your own way to the shared record. The evidence of one task is on that task's page.
-person-or-word = Person or word
+user-or-word = Person or word
 role = Role
 outcome-done = Done
 from-day = From (UTC)
@@ -197,10 +197,10 @@ did-sign_in_node = Signed in with a network's key
 did-sign_out = Signed out
 did-add_passkey = Added a passkey
 did-remove_passkey = Removed a passkey
-did-add_person = Added a person
-did-remove_person = Removed a person
-did-create_person_link = Made a sign-in link for a person
-did-createDashboardTicket = Made a sign-in link
+did-create_user = Added a user
+did-delete_user = Removed a user
+did-create_user_link = Made a sign-in link for a user
+did-create_ticket = Made a sign-in link
 did-dashboard_link = Made a sign-in link on the hub's machine
 did-create_token = Made an access
 did-rotate_token = Renewed an access
@@ -717,7 +717,7 @@ done-kept = The models are kept, for the reason below
 
 ## networks/withdraw.html
 
-lead-withdraw = The hospital knows which rounds the records went into. The hub then finds the models that follow from them. It learns nothing about the person.
+lead-withdraw = The hospital knows which rounds the records went into. The hub then finds the models that follow from them. It learns nothing about the user.
 report-it = Report it
 withdraw-first = First, at the hospital. This keeps the records out of all further work, and prints the figures for this form:
 first-round = First round
@@ -772,7 +772,7 @@ lead-account-none = <strong>Make a passkey now.</strong> Without one you need a 
 
 ## settings/frame.html
 
-tab-people = People
+tab-users = People
 tab-access = Access for programs
 tab-messages = Messages to other systems
 
@@ -806,11 +806,11 @@ of-what = Of what
 of-decisions = What needs a decision
 of-rounds = Rounds that end
 
-## settings/new_person.html
+## settings/new_user.html
 
-lead-new-person = You get a link by which they make a passkey. Who comes by your organisation's sign-in service need not be added.
+lead-new-user = You get a link by which they make a passkey. Who comes by your organisation's sign-in service need not be added.
 add = Add
-person-name = In Latin letters, as it shall stand in the audit log.
+user-name = In Latin letters, as it shall stand in the audit log.
 
 ## settings/parts.html
 
@@ -818,13 +818,13 @@ operator-of = Operator of { $name }
 may-auditor = Auditor: reads everything
 may-admin = Administrator: decides for the consortium
 
-## settings/people.html
+## settings/users.html
 
-lead-people = <strong>The hub knows { $n ->
-        [one] one person
-       *[other] { $n } people
+lead-users = <strong>The hub knows { $n ->
+        [one] one user
+       *[other] { $n } users
     } by name; { $admins } may decide for the consortium.</strong>
-lead-people-none = <strong>The hub knows nobody by name yet.</strong> Add people, so that the audit log says who did what.
+lead-users-none = <strong>The hub knows nobody by name yet.</strong> Add users, so that the audit log says who did what.
 add-somebody = Add somebody
 signs-in-with = Signs in with
 last-here = Last used
@@ -893,7 +893,7 @@ decide = Decide
 how-to-leave = To leave the task, run this on your network's machine:
 how-to-approve = Your network signs with its own key, which never leaves your machine. Run this there. It asks your hospitals, shows the terms, and signs. Each hospital must approve the task too, with collegium hospital approve. This page notices when it is done.
 not-for-you = Not for you? Say why.
-decline-hint = The consortium's people read this; other networks do not.
+decline-hint = The consortium's users read this; other networks do not.
 decline = Say no
 lead-approval-asked = <strong>Your hospitals would train a model on their records, and score the others' work.</strong> No record leaves them.
 lead-approval-approved = <strong>You take part.</strong> Your signature is there.
@@ -1169,7 +1169,7 @@ fill-controllers = Controllers, and how to reach them
 fill-data_protection_officer = Data protection officer
 fill-purpose = Purpose
 fill-legal_basis = Legal basis
-fill-data_subjects = Categories of people concerned
+fill-data_subjects = Categories of users concerned
 fill-personal_data_categories = Categories of personal data
 fill-processors = Processors
 fill-third_countries = Transfers to third countries
@@ -1294,7 +1294,7 @@ papers = Papers
 record = Record of processing activities
 record-for = The report for your data protection officer.
 evidence = Evidence, with its proofs
-evidence-is = It can be checked without the hub. It holds the whole audit log, with people's names.
+evidence-is = It can be checked without the hub. It holds the whole audit log, with users's names.
 like-this = Draft a task like this one
 lead-task-running = The next round begins by itself.
 lead-task-paused = It is paused after { $n } of { $all } rounds, until the council lets it go on.

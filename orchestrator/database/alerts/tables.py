@@ -8,15 +8,17 @@ from orchestrator.database.base import Record
 SUBJECTS = ("approvals", "certificates", "coordinator", "disk", "gas", "nodes", "tokens")
 
 
-class Notice(Record):
+class AlertRecord(Record):
     """What is wrong with a subject, or soon will be. Anybody may read it, so it names no file."""
 
-    __tablename__ = "notices"
+    __tablename__ = "alerts"
 
     subject: Mapped[str] = mapped_column(Text, primary_key=True)
-    sentence: Mapped[str] = mapped_column(Text)
+    message: Mapped[str] = mapped_column(Text)
 
 
-def notices(unit: Session) -> dict[str, str]:
+def load_alerts(unit: Session) -> dict[str, str]:
     """The sentences by subject."""
-    return {each.subject: each.sentence for each in unit.scalars(select(Notice).order_by(Notice.subject))}
+    return {
+        each.subject: each.message for each in unit.scalars(select(AlertRecord).order_by(AlertRecord.subject))
+    }

@@ -27,13 +27,13 @@ _FENCE = select(Lease.__table__.c.fence)
 Port = TypeVar("Port")
 
 
-class LeaseLost(OrchestratorError):
+class LeaseLostError(OrchestratorError):
     """Another worker acts now."""
 
     code = "lease_lost"
 
 
-def claimed(
+def claim_lease(
     known: Lease | None, holder: str, fence: int | None, now_unix_s: int, duration_s: int
 ) -> Lease | None:
     """The lease that a worker gets that last held ``fence``; None while it is another's.
@@ -46,8 +46,8 @@ def claimed(
         return Lease(holder, 1, expires_unix_s)
     if fence == known.fence:
         return Lease(known.holder, known.fence, expires_unix_s)
-    is_namesake = fence is None and known.holder == holder
-    if is_namesake or now_unix_s >= known.expires_unix_s:
+    is_restart = fence is None and known.holder == holder
+    if is_restart or now_unix_s >= known.expires_unix_s:
         return Lease(holder, known.fence + 1, expires_unix_s)
     return None
 
@@ -62,7 +62,7 @@ class WorkerLease:
     duration_s: int
     _lease: Lease | None = field(default=None, init=False)
     _seen: tuple[tuple[int, int], int] | None = field(default=None, init=False)
-    _is_told: bool = field(default=False, init=False)
+    _has_logged_standby: bool = field(default=False, init=False)
     _memory: threading.Lock = field(default_factory=threading.Lock, init=False)
     """What was just taken is not forgotten by a thread that found the one before lost."""
 
@@ -77,20 +77,20 @@ class WorkerLease:
             known = unit.get(Lease, ONLY_ROW)
             fence = None if held is None else held.fence
             seen = known and self._by_own_clock(known, now_unix_s)
-            lease = claimed(seen, self.holder, fence, now_unix_s, self.duration_s)
+            lease = claim_lease(seen, self.holder, fence, now_unix_s, self.duration_s)
             if lease is not None:
                 unit.merge(lease)
         if lease is None:
             # No longer a worker that was just started: from now on it waits like any other.
             self._lease = Lease(self.holder, 0, 0)
-            if not self._is_told:
+            if not self._has_logged_standby:
                 logger.warning("%s holds the lease: standing by", known.holder if known else "nobody")
-            self._is_told = True
+            self._has_logged_standby = True
             return False
         if held is None or held.fence != lease.fence:
             logger.info("the lease is ours: %s, fence %d", self.holder, lease.fence)
         with self._memory:
-            self._lease, self._is_told = lease, False
+            self._lease, self._has_logged_standby = lease, False
         return True
 
     def _by_own_clock(self, known: Lease, now_unix_s: int) -> Lease:
@@ -121,17 +121,17 @@ class WorkerLease:
             self.release()
 
     def require(self, unit: UnitOfWork) -> None:
-        """Refuse to go on under a lease that another worker has taken. Raises LeaseLost."""
+        """Refuse to go on under a lease that another worker has taken. Raises LeaseLostError."""
         held = self._lease
         # Not by the ORM, which takes several times as long: this is asked in every transaction.
         if held is None or unit.connection().scalar(_FENCE) != held.fence:
             with self._memory:
                 if self._lease is held:
                     self._lease = Lease(self.holder, 0, 0)
-            raise LeaseLost("another worker has taken the lease")
+            raise LeaseLostError("another worker has taken the lease")
 
     def guard(self, port: Port, *methods: str) -> Port:
-        """The port, whose methods that act on the world raise LeaseLost once another worker acts."""
+        """The port, whose methods that act on the world raise LeaseLostError once another worker acts."""
 
         def require() -> None:
             with self.database.read() as unit:
@@ -140,11 +140,11 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, require))
 
     def renewed_by(self, port: Port, *methods: str) -> Port:
-        """The port, whose methods renew the lease or raise LeaseLost: for work that outlasts a lease."""
+        """The port, whose methods renew the lease or raise LeaseLostError: for work that outlasts a lease."""
 
         def renew() -> None:
             if not self.hold():
-                raise LeaseLost("another worker has taken the lease")
+                raise LeaseLostError("another worker has taken the lease")
 
         return cast(Port, _Checked(port, methods, renew))
 
@@ -172,7 +172,7 @@ class LeasedDatabase:
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        """A unit that is committed under the lease. Raises LeaseLost."""
+        """A unit that is committed under the lease. Raises LeaseLostError."""
         with self.database.write() as unit:
             self.lease.require(unit)
             yield unit

@@ -14,7 +14,7 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import Conflict, NotFound
+from orchestrator.common.errors import ConflictError, NotFoundError
 from orchestrator.database import UnitOfWork
 
 
@@ -34,44 +34,46 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
         case Admit():
             _check_admission(unit[ProjectionRepository], call, now_unix_s)
         case Dismiss() if not require_node(unit, call.node).admitted:
-            raise Conflict(f"node {call.node} is dismissed already")
+            raise ConflictError(f"node {call.node} is dismissed already")
         case CreateTask() if tasks := unit[ProjectionRepository].find_tasks_by_spec(call.terms.spec_digest):
-            raise Conflict(f"task {tasks[0].task} has this spec already; give the new spec another name")
+            raise ConflictError(f"task {tasks[0].task} has this spec already; give the new spec another name")
         case Pause() | Unpause() | Cancel():
             task = require_task(unit, call.task)
             if task.is_over or (task.is_cancelled and isinstance(call, Cancel)):
-                raise Conflict(
+                raise ConflictError(
                     f"task {task.task} is {'over' if task.is_over else 'cancelled already'}", code="task_over"
                 )
             if task.is_paused and isinstance(call, Pause):
-                raise Conflict(f"task {task.task} is paused already", code="task_paused")
+                raise ConflictError(f"task {task.task} is paused already", code="task_paused")
             if not task.is_paused and isinstance(call, Unpause):
-                raise Conflict(f"task {task.task} is not paused", code="task_not_paused")
+                raise ConflictError(f"task {task.task} is not paused", code="task_not_paused")
         case VoidRound():
             state = require_round(unit, call.task, call.round)
             until_unix_s = (state.closed_unix_s or 0) + require_task(unit, call.task).terms.appeal_s
             if state.phase is not Phase.FINAL or state.is_voided or now_unix_s >= until_unix_s:
-                raise Conflict("only a final round can be voided, once, within the time for appeals")
+                raise ConflictError("only a final round can be voided, once, within the time for appeals")
         case Waive():
             result = unit[ProjectionRepository].result(call.task, call.round, call.node)
             if result is None or result.fine is None:
-                raise NotFound(f"node {call.node} has no fine in that round")
+                raise NotFoundError(f"node {call.node} has no fine in that round")
             if result.fine.is_waived or now_unix_s >= result.fine.appeal_until_unix_s:
-                raise Conflict("a fine can be waived once, within the time for appeals")
+                raise ConflictError("a fine can be waived once, within the time for appeals")
 
 
 def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: int) -> None:
     if (node := projection.node(call.node)) is not None:
         if node.admitted:
-            raise Conflict(f"node {node.node} is admitted already")
+            raise ConflictError(f"node {node.node} is admitted already")
         if (node.signer, node.group) != (call.signer, call.group):
-            raise Conflict(f"the node can come back only to group {node.group}, with the key {node.signer}")
+            raise ConflictError(
+                f"the node can come back only to group {node.group}, with the key {node.signer}"
+            )
     group = projection.group(call.group)
     if group is None or group.owner == call.node:
         return
     consent = projection.consent(group.owner, call.node)
     if consent is None or not consent.allows(call.signer, now_unix_s):
-        raise Conflict(
+        raise ConflictError(
             f"group {group.group} belongs to {group.owner}, which has not consented to this admission; "
             f"use an unused group number, or ask that network to run `collegium node group consent "
             f"--node {call.node} --signer {call.signer}`",

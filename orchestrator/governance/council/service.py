@@ -31,9 +31,15 @@ from orchestrator.chain.projection.state import CouncilState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import BadSignature, Conflict, NotAllowed, NotFound, Unavailable
+from orchestrator.common.errors import (
+    BadSignatureError,
+    ConflictError,
+    NotAllowedError,
+    NotFoundError,
+    UnavailableError,
+)
 from orchestrator.common.pagination import NEWEST, Key, Page
-from orchestrator.common.versions import check_version, version_of_task
+from orchestrator.common.versions import check_version, compute_task_version
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -65,7 +71,7 @@ Other reverts are not: a rejected pause must not take effect days later.
 class GovernanceActionService:
     """Manages governance actions.
 
-    Methods that add an action raise the errors of `check_call`, and `Conflict` if the hub already stores too
+    Methods that add an action raise the errors of `check_call`, and `ConflictError` if the hub already stores too
     many.
     """
 
@@ -76,12 +82,12 @@ class GovernanceActionService:
     signatures: SignatureService
 
     def council(self) -> CouncilResponse:
-        """Return the current council, or raise `Unavailable` if the worker has not indexed it yet."""
+        """Return the current council, or raise `UnavailableError` if the worker has not indexed it yet."""
         with self.database.read() as unit:
             return CouncilResponse.from_source(_council(unit))
 
     def get(self, digest: str) -> GovernanceActionResponse:
-        """Return one action, or raise `NotFound`."""
+        """Return one action, or raise `NotFoundError`."""
         with self.database.read() as unit:
             return self._response(unit, digest)
 
@@ -108,10 +114,12 @@ class GovernanceActionService:
             expected: Task versions from the `If-Match` header, or None for no precondition.
 
         Raises:
-            PreconditionFailed: The task has changed since the caller read it.
+            PreconditionFailedError: The task has changed since the caller read it.
         """
         with self.database.write() as unit:
-            check_version(version_of_task(build_task_response(unit, require_task(unit, call.task))), expected)
+            check_version(
+                compute_task_version(build_task_response(unit, require_task(unit, call.task))), expected
+            )
             return self.draft(unit, call)
 
     def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
@@ -133,7 +141,7 @@ class GovernanceActionService:
             if is_open or (last.status == "executed" and is_in_effect(unit, call)):
                 return last
         elif last is not None and is_open:
-            raise Conflict(f"the pending action {last.action} conflicts with this one; discard it first")
+            raise ConflictError(f"the pending action {last.action} conflicts with this one; discard it first")
         expiry_unix_s = chain_time_unix_s(unit, self.clock) + DRAFT_TTL_S
         action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
         return self._response(unit, self._add(unit, action, MAX_ACTIONS).digest)
@@ -146,7 +154,7 @@ class GovernanceActionService:
         """
         known, last = unit[ProjectionRepository].node(node), self._latest_by_topic(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
-            raise Conflict(f"action {last.action} would admit the node; discard it first")
+            raise ConflictError(f"action {last.action} would admit the node; discard it first")
         return self.draft(unit, Dismiss(node=node)).action if known and known.admitted else None
 
     def name_node(self, unit: UnitOfWork, node: str, name: str) -> None:
@@ -165,13 +173,13 @@ class GovernanceActionService:
             unit[NameRepository].set_name(node, name)
 
     def free_name(self, unit: UnitOfWork, name: str) -> None:
-        """Release a name held by a node that was never admitted, or raise `Conflict` if it is in use."""
+        """Release a name held by a node that was never admitted, or raise `ConflictError` if it is in use."""
         for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
             last = self._latest_by_topic(unit, holder)
             if unit[ProjectionRepository].node(holder) is not None or (
                 last is not None and last.status != "expired"
             ):
-                raise Conflict(f"another node is named {name!r}")
+                raise ConflictError(f"another node is named {name!r}")
             unit[NameRepository].remove(holder)
 
     def sign(self, digest: str, member: str, signature: str) -> GovernanceActionResponse:
@@ -188,7 +196,7 @@ class GovernanceActionService:
         """
         action = self.get(digest).file.action
         if member not in self.council().members:
-            raise BadSignature(f"{member} is no member of the council")
+            raise BadSignatureError(f"{member} is no member of the council")
         return self.submit(
             GovernanceActionFile(action=action, signatures={member: signature}), is_admin=False
         )
@@ -233,7 +241,7 @@ class GovernanceActionService:
         """
         with self.database.write() as unit:
             if self._response(unit, digest).status in ("sending", "executed"):
-                raise Conflict("the action has been sent to the chain")
+                raise ConflictError("the action has been sent to the chain")
             unit[GovernanceActionRepository].remove(digest)
 
     def _new_signatures(self, file: GovernanceActionFile, is_admin: bool) -> dict[str, str]:
@@ -250,9 +258,9 @@ class GovernanceActionService:
         for member, signature in new.items():
             claim = SignatureClaim(member, digest, signature)
             if not (file.is_signed_by_key(member) or self.signatures.is_valid(claim)):
-                raise BadSignature(f"neither the key nor a wallet of {member} signed this action")
+                raise BadSignatureError(f"neither the key nor a wallet of {member} signed this action")
         if known is None and not (new or is_admin):
-            raise NotAllowed("a new action needs a member's signature, or an admin's token")
+            raise NotAllowedError("a new action needs a member's signature, or an admin's token")
         if known is None and isinstance(file.action.call, CreateTask):
             check_stored_task(self.artifacts, file.action.call.terms)
         return new
@@ -260,7 +268,9 @@ class GovernanceActionService:
     def _add(self, unit: UnitOfWork, action: GovernanceAction, limit: int) -> GovernanceActionRecord:
         chain_unix_s = chain_time_unix_s(unit, self.clock)
         if unit.count(GovernanceActionRow, GovernanceActionRow.expiry_unix_s >= chain_unix_s) >= limit:
-            raise Conflict(f"the hub keeps {limit} actions; discard some, or use `collegium council send`")
+            raise ConflictError(
+                f"the hub keeps {limit} actions; discard some, or use `collegium council send`"
+            )
         if isinstance(action.call, CreateTask):
             min_s = self.deployment.min_phase_s
             action.call.terms.require_creatable(min_phase_s=min_s, now_unix_s=chain_unix_s)
@@ -278,7 +288,7 @@ class GovernanceActionService:
 
     def _response(self, unit: UnitOfWork, digest: str) -> GovernanceActionResponse:
         if (record := unit[GovernanceActionRepository].get(digest)) is None:
-            raise NotFound(f"the hub has no governance action {digest}")
+            raise NotFoundError(f"the hub has no governance action {digest}")
         return _responses(unit, [record], self.clock)[0]
 
 
@@ -303,7 +313,7 @@ def load_actions(
         )
     numbers = {record.digest: record.id for record in found}
     answers = [response for response in _responses(unit, found, clock) if status in (None, response.status)]
-    return Page.of(answers, limit, lambda response: (numbers[response.action],))
+    return Page.from_rows(answers, limit, lambda response: (numbers[response.action],))
 
 
 def release_actions(database: Database, clock: Clock) -> None:
@@ -370,7 +380,7 @@ def _responses(
 
 def _council(unit: UnitOfWork) -> CouncilState:
     if (council := unit[ProjectionRepository].council()) is None:
-        raise Unavailable("the worker has not read who the council is; is `collegium worker` running?")
+        raise UnavailableError("the worker has not read who the council is; is `collegium worker` running?")
     return council
 
 

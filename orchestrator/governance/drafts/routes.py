@@ -31,7 +31,7 @@ def list_task_templates(
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
     return _TASK_TEMPLATES.response(
-        Page.within(
+        Page.paginate(
             task_templates, paging.after(_TASK_TEMPLATES), paging.limit, lambda each: (each.task_template,)
         )
     )

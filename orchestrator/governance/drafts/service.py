@@ -18,7 +18,13 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import Conflict, NotFound, TooLarge, Unavailable, UnprocessableError
+from orchestrator.common.errors import (
+    ConflictError,
+    NotFoundError,
+    TooLargeError,
+    UnavailableError,
+    UnprocessableError,
+)
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.service import GovernanceActionService
@@ -38,7 +44,7 @@ logger = logging.getLogger(__name__)
 
 MAX_TASK_TEMPLATES = 100
 _SPECS_PER_TICK = 5
-_UNUSABLE = (NotFound, UnprocessableError, TooLarge, ProtocolError)
+_UNUSABLE = (NotFoundError, UnprocessableError, TooLargeError, ProtocolError)
 """Errors that mean an artifact is missing or invalid."""
 
 
@@ -75,16 +81,16 @@ class DraftService:
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())
                 >= MAX_TASK_TEMPLATES
             ):
-                raise Conflict(f"the hub keeps {MAX_TASK_TEMPLATES} task templates; delete one first")
+                raise ConflictError(f"the hub keeps {MAX_TASK_TEMPLATES} task templates; delete one first")
             task_template = describe_template(spec)
             unit[SpecRepository].upsert(spec_digest, spec.purpose).task_template = task_template.model_dump()
         return task_template
 
     def delete_template(self, spec_digest: str) -> None:
-        """Remove a task template, or raise `NotFound`. Tasks created from it are not affected."""
+        """Remove a task template, or raise `NotFoundError`. Tasks created from it are not affected."""
         with self.database.write() as unit:
             if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
-                raise NotFound(f"the hub has no task template {spec_digest}")
+                raise NotFoundError(f"the hub has no task template {spec_digest}")
             note.task_template = None
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
@@ -181,7 +187,7 @@ class DraftService:
             raise InvalidDraftError(field, "unknown", str(error)) from error
 
     def _require_stored(self, field: str, digest: str, size_bytes: int) -> None:
-        with suppress(NotFound):
+        with suppress(NotFoundError):
             if self.artifacts.size_bytes(digest) == size_bytes:
                 return
         raise InvalidDraftError(field, "unknown", f"the hub has no adapter {digest} of this layout")
@@ -228,7 +234,7 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             spec = stored_spec(artifacts, digest)
         except _UNUSABLE:
             spec = None
-        except (Unavailable, OSError) as error:
+        except (UnavailableError, OSError) as error:
             logger.warning("cannot read a task spec, will retry: %s", error)
             return
         with database.write() as unit:

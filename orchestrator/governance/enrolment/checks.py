@@ -8,7 +8,12 @@ from contracts.api.enrolment import EnrolmentResponse
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import Domain, Enrolment
 from orchestrator.chain.rules import SignatureClaim, require_signed
-from orchestrator.common.errors import Conflict, NotAllowed, Unauthenticated, UnprocessableError
+from orchestrator.common.errors import (
+    ConflictError,
+    NotAllowedError,
+    UnauthenticatedError,
+    UnprocessableError,
+)
 from orchestrator.governance.enrolment.tables import InviteRecord
 
 
@@ -21,13 +26,15 @@ def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:
         NotAllowed: It has expired.
     """
     if invite is None:
-        raise Unauthenticated("unknown invite; ask the consortium's admin for one", code="invite_unknown")
+        raise UnauthenticatedError(
+            "unknown invite; ask the consortium's admin for one", code="invite_unknown"
+        )
     if invite.enrolment is not None:
-        raise Conflict(
+        raise ConflictError(
             f"the invite was used for enrolment {invite.enrolment}; ask for a new one", code="invite_used"
         )
     if now_unix_s >= invite.expires_unix_s:
-        raise NotAllowed(
+        raise NotAllowedError(
             f"the invite expired at {invite.expires_unix_s}; ask for a new one", code="invite_expired"
         )
     return invite
@@ -75,7 +82,7 @@ def check_statement(
             other.status in ("pending", "approved")
             and (taken := _shared_key(other.statement, statement)) is not None
         ):
-            raise Conflict(f"enrolment {other.id} has the same {taken}", code="key_taken")
+            raise ConflictError(f"enrolment {other.id} has the same {taken}", code="key_taken")
 
 
 def _shared_key(one: Enrolment, other: Enrolment) -> str | None:

@@ -11,8 +11,8 @@ from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
-from orchestrator.web.bodies import Body, WithoutNull
-from orchestrator.web.idempotency.handler import holds_a_secret
+from orchestrator.web.bodies import Body, NoNullBytes
+from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.services import ServicesOfApp
 
@@ -53,7 +53,7 @@ class ApprovalRequest(Body):
 class RefusalRequest(Body):
     """The reason for refusing an enrolment."""
 
-    reason: Annotated[str, Field(min_length=1, max_length=500), WithoutNull]
+    reason: Annotated[str, Field(min_length=1, max_length=500), NoNullBytes]
 
 
 @open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
@@ -66,7 +66,7 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentRespon
     "/invites",
     operation_id="invite_network",
     status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(holds_a_secret)],
+    dependencies=[Depends(mark_no_store)],
 )
 def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteResponse:
     """Create a single-use invite for a network."""

@@ -19,7 +19,7 @@ from contracts.protocol.messages import Enrolment
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
+from orchestrator.common.errors import ConflictError, NotFoundError, UnprocessableError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
@@ -123,10 +123,10 @@ class EnrolmentService:
     def list(self, after: Key | None, limit: int) -> Page[EnrolmentResponse]:
         """Return one page of enrolments, oldest first."""
         with self.database.read() as unit:
-            return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).shown_as(_response)
+            return unit.page(select(EnrolmentRecord), EnrolmentRecord.id, after, limit).map(_response)
 
     def get(self, enrolment: int) -> EnrolmentResponse:
-        """Return one enrolment, or raise `NotFound`."""
+        """Return one enrolment, or raise `NotFoundError`."""
         with self.database.read() as unit:
             return _response(_record(unit, enrolment))
 
@@ -167,7 +167,7 @@ class EnrolmentService:
         with self.database.write() as unit:
             record = _record(unit, enrolment)
             if record.status not in ("approved", "ended"):
-                raise Conflict(f"enrolment {record.id} is {record.status}, not approved")
+                raise ConflictError(f"enrolment {record.id} is {record.status}, not approved")
             if record.status == "approved":
                 record.status, record.changed_unix_s = "ended", self.clock.now_unix_s()
                 self.actions.name_node(
@@ -209,11 +209,11 @@ def _compare(heard: str, known: str) -> None:
 def _record(unit: UnitOfWork, enrolment: int) -> EnrolmentRecord:
     record = unit.get(EnrolmentRecord, enrolment)
     if record is None:
-        raise NotFound(f"there is no enrolment {enrolment}")
+        raise NotFoundError(f"there is no enrolment {enrolment}")
     return record
 
 
 def _decide(record: EnrolmentRecord, status: EnrolmentStatus, now_unix_s: int) -> None:
     if record.status != "pending":
-        raise Conflict(f"enrolment {record.id} is {record.status} already", code="enrolment_decided")
+        raise ConflictError(f"enrolment {record.id} is {record.status} already", code="enrolment_decided")
     record.status, record.changed_unix_s = status, now_unix_s

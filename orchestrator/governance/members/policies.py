@@ -15,7 +15,7 @@ from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotAllowed, NotFound, UnprocessableError
+from orchestrator.common.errors import NotAllowedError, NotFoundError, UnprocessableError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.common.versions import check_version
 from orchestrator.database import Database, UnitOfWork
@@ -54,7 +54,7 @@ class PolicyService:
             require_node(unit, node)
             newest = _newest_policy(unit, node)
         if newest is None:
-            raise NotFound(f"{node} has not published a policy")
+            raise NotFoundError(f"{node} has not published a policy")
         return newest
 
     def policies(self, caller: Principal, node: str, after: Key | None, limit: int) -> Page[PolicyVersion]:
@@ -86,7 +86,7 @@ class PolicyService:
             NotAllowed: The caller is not the network's operator.
             NotFound: The node was never admitted.
             UnprocessableError: The document is too large, too deeply nested, or not valid for RFC 8785.
-            PreconditionFailed: The policy has changed since the caller read it.
+            PreconditionFailedError: The policy has changed since the caller read it.
         """
         require_operator(caller, node)
         canonical = _canonical(document)
@@ -111,9 +111,9 @@ class PolicyService:
 
 
 def require_operator(principal: Principal, node: str) -> None:
-    """Raise `NotAllowed` unless the principal is the operator of this node."""
+    """Raise `NotAllowedError` unless the principal is the operator of this node."""
     if principal.role != "operator" or principal.node != node:
-        raise NotAllowed(
+        raise NotAllowedError(
             f"only the operator of {node} may do this; use an operator's token", code="not_the_operator"
         )
 

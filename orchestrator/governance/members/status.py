@@ -10,7 +10,7 @@ from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, deriv
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -89,7 +89,7 @@ class StatusService:
         with self.database.write() as unit:
             site = unit.get(Site, (node, name))
             if site is None:
-                raise NotFound(f"{node} has not reported a site named {name}")
+                raise NotFoundError(f"{node} has not reported a site named {name}")
             if site.summary != (text := summary.model_dump_json()):
                 site.summary, site.summary_unix_s = text, self.clock.now_unix_s()
             return SiteEgressResponse.from_source(summary, site=name, reported_unix_s=site.summary_unix_s)

@@ -56,7 +56,7 @@ def list_egress(
         require_node(unit, node)
         found = load_egress(unit, node)
     return listing.response(
-        Page.within(found, paging.after(listing), paging.limit, lambda each: (each.site,))
+        Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.site,))
     )
 
 
@@ -104,4 +104,4 @@ def list_policies(
     """List all versions of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
     page = services[PolicyService].policies(caller, node, paging.after(listing), paging.limit)
-    return listing.response(page.shown_as(PolicyResponse.model_validate))
+    return listing.response(page.map(PolicyResponse.model_validate))

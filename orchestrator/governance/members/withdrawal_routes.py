@@ -15,7 +15,7 @@ from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal, with_lineage
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.bodies import Body, WithoutNull
+from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.pagination import Listing, PagingOfRequest
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesOfApp
@@ -40,7 +40,7 @@ class RemedyRequest(Body):
 
     remedy: Remedy
     next_task: _Positive | None = None
-    reason: Annotated[str, Field(min_length=1, max_length=1000), WithoutNull] | None = None
+    reason: Annotated[str, Field(min_length=1, max_length=1000), NoNullBytes] | None = None
 
     @model_validator(mode="after")
     def _check_required_fields(self) -> Self:

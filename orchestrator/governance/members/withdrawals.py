@@ -14,7 +14,7 @@ from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound, UnprocessableError
+from orchestrator.common.errors import ConflictError, NotFoundError, UnprocessableError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -58,7 +58,7 @@ class WithdrawalService:
             if unit[ProjectionRepository].approval(task, node) is None:
                 raise UnprocessableError(f"{node} never approved task {task}", code="not_approved")
             if unit.count(Withdrawal, Withdrawal.node == node, Withdrawal.remedy.is_(None)) >= MAX_OPEN:
-                raise Conflict(f"{MAX_OPEN} withdrawals of {node} wait for the admin already")
+                raise ConflictError(f"{MAX_OPEN} withdrawals of {node} wait for the admin already")
             row = Withdrawal(node, task, first_round, records, self.clock.now_unix_s())
             unit.add(row)
             return self._announce(unit, "withdrawal.reported", row)
@@ -116,7 +116,7 @@ def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> W
     """
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
-        raise NotFound(f"there is no withdrawal {number}")
+        raise NotFoundError(f"there is no withdrawal {number}")
     return with_lineage(unit, [row])[0]
 
 

@@ -13,7 +13,7 @@ from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database
 
 _ROUNDS_AT_A_TIME = 50
@@ -53,7 +53,7 @@ class EvidenceService:
         for digest in dict.fromkeys(self._named(task)):
             try:
                 yield digest, self.artifacts.chunks(digest)
-            except NotFound:
+            except NotFoundError:
                 continue  # A network may withhold a report; the verifier lists what is missing.
 
     def _named(self, task: TaskState) -> Iterator[str]:

@@ -11,7 +11,7 @@ from contracts.api.overview import Alert, OverviewResponse, ProblemKind
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import AuditCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth
-from orchestrator.database.alerts.tables import Notice
+from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.rules import filter_member_signatures
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
@@ -191,8 +191,8 @@ def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
         _row("audit", number=AuditCheck.fault_row).where(AuditCheck.fault.is_not(None)),
         _row("endpoint", detail=EndpointHealth.fault).where(EndpointHealth.fault.is_not(None)),
         # Missing approvals are listed as a decision, not as a problem of the hub.
-        _row("maintenance", subject=Notice.subject, detail=Notice.sentence).where(
-            Notice.subject != "approvals"
+        _row("maintenance", subject=AlertRecord.subject, detail=AlertRecord.message).where(
+            AlertRecord.subject != "approvals"
         ),
     )
     for row in consortium.unit.execute(query).mappings():

@@ -8,7 +8,7 @@ from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.responses import build_round_response
@@ -56,9 +56,9 @@ class Consortium:
         return {each.task: each for each in build_task_responses(self.unit, self.chain.tasks()[::-1])}
 
     def task(self, number: int) -> TaskResponse:
-        """Return one task, or raise `NotFound`."""
+        """Return one task, or raise `NotFoundError`."""
         if number not in self.tasks:
-            raise NotFound(f"the chain has no task {number}")
+            raise NotFoundError(f"the chain has no task {number}")
         return self.tasks[number]
 
     @cached_property

@@ -13,7 +13,7 @@ from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.errors import NotAllowed
+from orchestrator.common.errors import NotAllowedError
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.absences.tables import AbsenceNote
@@ -75,7 +75,7 @@ def report_absences(
         state = require_round(unit, task, round_number)
         for note in notes:
             if note.node not in state.drawn:
-                raise NotAllowed(
+                raise NotAllowedError(
                     f"{note.node} is not drawn in round {round_number} of task {task}", code="not_drawn"
                 )
         known = load_absence_notes(unit, task, round_number, round_number)

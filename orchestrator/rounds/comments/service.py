@@ -12,20 +12,20 @@ from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import Conflict, NotFound
+from orchestrator.common.errors import ConflictError, NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.rounds.comments.tables import MAX_CHARACTERS, Comment
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.bodies import Body, WithoutNull
+from orchestrator.web.bodies import Body, NoNullBytes
 
 
 class CommentRequest(Body):
     """A reason in a few sentences. It must not contain patient information."""
 
-    reason: Annotated[str, Field(min_length=1, max_length=MAX_CHARACTERS), WithoutNull]
+    reason: Annotated[str, Field(min_length=1, max_length=MAX_CHARACTERS), NoNullBytes]
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,9 @@ class CommentService:
         with self.database.write() as unit:
             require_node(unit, node)
             if node in require_task(unit, task).approved:
-                raise Conflict("the network has approved the task; `collegium node revoke` takes that back")
+                raise ConflictError(
+                    "the network has approved the task; `collegium node revoke` takes that back"
+                )
             return self._save(unit, caller, "declined", (task, 0, node), request)
 
     def comment_on_fault(
@@ -75,7 +77,7 @@ class CommentService:
         with self.database.write() as unit:
             result = unit[ProjectionRepository].result(*subject)
             if result is None or result.fault is Fault.NONE:
-                raise NotFound("this node has no fault in that round")
+                raise NotFoundError("this node has no fault in that round")
             return self._save(unit, caller, kind, subject, request)
 
     def _save(

@@ -17,7 +17,7 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.media_types import json_answer
+from orchestrator.web.media_types import json_response
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import Services, ServicesOfApp
 
@@ -68,4 +68,4 @@ def attest(
 
 def _relay(services: Services, task: int, round_number: int, call: RoundMessageCall) -> Response:
     intent = build_intent_response(services[MessageService].relay(task, round_number, call))
-    return json_answer(intent, HTTPStatus.ACCEPTED)
+    return json_response(intent, HTTPStatus.ACCEPTED)

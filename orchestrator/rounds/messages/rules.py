@@ -61,20 +61,22 @@ def check_round_message(
     message = call.message
     phase, kind = _PHASE_OF[type(message)], type(message).__name__.lower()
     if state.phase is not phase:
-        raise errors.Conflict(
+        raise errors.ConflictError(
             f"the round is {state.phase.label}, the message belongs to {phase.label}", code="wrong_phase"
         )
     if 0 < state.deadline_unix_s < now_unix_s:
-        raise errors.Conflict(
+        raise errors.ConflictError(
             f"the deadline of {phase.label} passed at {state.deadline_unix_s}", code="deadline_passed"
         )
     if message.context != state.context:
-        raise errors.Conflict(
+        raise errors.ConflictError(
             f"the {kind} is for context {message.context}, not for {state.context}", code="wrong_context"
         )
     role, drawn = ("proposer", state.proposers) if phase <= Phase.OPENING else ("voter", state.voters)
     if node is None or node.node not in drawn:
-        raise errors.NotAllowed(f"{message.node} was not drawn as a {role} of this round", code="not_drawn")
+        raise errors.NotAllowedError(
+            f"{message.node} was not drawn as a {role} of this round", code="not_drawn"
+        )
     match call:
         case RelayProposal():
             _check_opening(call.opening, call.message.seal, state)
@@ -86,7 +88,7 @@ def check_round_message(
         refusal = f"the {kind} is not signed for {node.node}"
         require_signed(call.message, domain, call.signature, node.signer, accepted=accepted, refusal=refusal)
     if node.node in state.submitters(phase):
-        raise errors.Conflict(f"the chain holds the {kind} of {node.node} already")
+        raise errors.ConflictError(f"the chain holds the {kind} of {node.node} already")
 
 
 def _check_opening(opening: Opening, seal: str | None, state: RoundState) -> None:
@@ -147,7 +149,7 @@ def check_node_message(
             f"the {kind} expired at {message.expiry_unix_s}; sign it again", code="expired"
         )
     if message.nonce != nonce:
-        raise errors.Conflict(
+        raise errors.ConflictError(
             f"the message carries nonce {message.nonce}; the node's next one is {nonce}, as far as the hub "
             "has read the chain; if it is behind, try again in a moment",
             code="wrong_nonce",
@@ -166,7 +168,9 @@ def check_rotation(rotation: Rotation, node: NodeState) -> None:
     if rotation.signer == ZERO_ADDRESS:
         raise errors.UnprocessableError("the zero address cannot be a signing key")
     if rotation.signer == node.signer:
-        raise errors.Conflict(f"{rotation.signer} is the node's signing key already", code="nothing_changes")
+        raise errors.ConflictError(
+            f"{rotation.signer} is the node's signing key already", code="nothing_changes"
+        )
 
 
 def check_approval(
@@ -185,17 +189,19 @@ def check_approval(
         UnprocessableError: The approval is for different terms.
     """
     if task.is_over:
-        raise errors.Conflict(f"task {task.task} is over: nobody is drawn for it any more", code="task_over")
+        raise errors.ConflictError(
+            f"task {task.task} is over: nobody is drawn for it any more", code="task_over"
+        )
     if isinstance(message, Revocation):
         if node.node not in task.approved:
-            raise errors.Conflict(f"{node.node} does not approve task {task.task}", code="not_approved")
+            raise errors.ConflictError(f"{node.node} does not approve task {task.task}", code="not_approved")
     elif not node.admitted:
-        raise errors.Conflict(f"the council has dismissed {node.node}", code="node_dismissed")
+        raise errors.ConflictError(f"the council has dismissed {node.node}", code="node_dismissed")
     elif message.terms_digest != task.terms.digest:
         raise errors.UnprocessableError(
             f"the approval is for terms {message.terms_digest}, not {task.terms.digest}", code="wrong_terms"
         )
     elif node.node in task.approved and message.policy_digest == last_policy:
-        raise errors.Conflict(
+        raise errors.ConflictError(
             f"{node.node} approves task {task.task} under that policy already", code="nothing_changes"
         )

@@ -86,7 +86,7 @@ class MessageService:
             Conflict: The message is for another round, or the node already sent a different one.
         """
         if (call.message.task, call.message.round) != (task, round_number):
-            raise errors.Conflict(
+            raise errors.ConflictError(
                 f"the message is not for round {round_number} of task {task}", code="wrong_round"
             )
         return self.signatures.run_verified(
@@ -104,7 +104,7 @@ class MessageService:
                     return known
                 task = require_task(unit, request.call.message.task)
             self._check_artifacts(task.terms.spec_digest, request.call)
-        return self._sent.ask(request)
+        return self._sent.submit(request)
 
     def _relay_all(self, sent: Sequence[_RelayRequest]) -> list[Intent | Exception]:
         """Validate and queue a batch of concurrent messages in one transaction."""
@@ -151,11 +151,11 @@ class MessageService:
             intent = self.allowance.enqueue(
                 unit, known.get(request.key), request.key, request.call, now_unix_s
             )
-        except errors.Conflict as error:
+        except errors.ConflictError as error:
             return error
-        except errors.TooManyRequests as error:
+        except errors.TooManyRequestsError as error:
             # A 429 would make the coordinator back off for all nodes, but this limit concerns only one.
-            return errors.Conflict(str(error))
+            return errors.ConflictError(str(error))
         known[request.key] = intent
         record_change(unit, now_unix_s)
         return intent
@@ -171,7 +171,7 @@ class MessageService:
             Conflict: A different message with the same nonce is already queued.
         """
         if call.message.task != task:
-            raise errors.Conflict(
+            raise errors.ConflictError(
                 f"the message is for task {call.message.task}, not for task {task}", code="wrong_round"
             )
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
@@ -179,7 +179,7 @@ class MessageService:
     def relay_rotation(self, node: str, call: RelayRotation) -> Intent:
         """Validate a node's key rotation and queue it for the chain. Raises like `relay_approval`."""
         if call.message.node != node:
-            raise errors.Conflict(
+            raise errors.ConflictError(
                 f"the message is of node {call.message.node}, not of {node}", code="wrong_node"
             )
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
@@ -208,7 +208,7 @@ class MessageService:
             if known is not None and _is_duplicate(known, call):
                 return known
             if unit[ProjectionRepository].last_block() is None:
-                raise errors.Unavailable("the worker has not read the chain yet; try again in a moment")
+                raise errors.UnavailableError("the worker has not read the chain yet; try again in a moment")
             node, now_unix_s = require_node(unit, call.message.node), chain_time_unix_s(unit, self.clock)
             admission.check_node_message(call, node, self.deployment, now_unix_s, accepted)
             if isinstance(call, RelayRotation):
@@ -233,7 +233,7 @@ class MessageService:
         check_stored_adapter(self.artifacts, manifest, call.adapter_digest)
         try:
             self.artifacts.size_bytes(call.report_digest)
-        except errors.NotFound as error:
+        except errors.NotFoundError as error:
             raise errors.UnprocessableError(
                 "the proposal's report is not stored; upload it first", code="artifact_missing"
             ) from error

@@ -7,7 +7,7 @@ _INTERFACE_BITS = 64
 
 
 @lru_cache(maxsize=4096)
-def network_of(address: str) -> str:
+def normalize_address(address: str) -> str:
     """What one subscriber can choose freely counts as one: a /64 of IPv6, an address of IPv4.
 
     An IPv4 address that is written as one of IPv6 (``::ffff:192.0.2.1``) is that address. What is no address

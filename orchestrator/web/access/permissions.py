@@ -5,25 +5,25 @@ it, and a test tries every operation as every role.
 """
 
 from contracts.api.identity import Role
-from orchestrator.common.errors import NotAllowed
+from orchestrator.common.errors import NotAllowedError
 from orchestrator.web.access.principal import ROLES, Principal
 
 _ALL: tuple[Role, ...] = ROLES
 _ADMIN: tuple[Role, ...] = ("admin",)
 _ROUNDS: tuple[Role, ...] = ("admin", "coordinator")
 _NODES: tuple[Role, ...] = ("admin", "operator", "coordinator")
-_PEOPLE: tuple[Role, ...] = ("admin", "operator", "auditor")
+_USERS: tuple[Role, ...] = ("admin", "operator", "auditor")
 
 OPEN_OPERATIONS = frozenset({"health", "readiness", "create_challenge", "sign_in_node", "enrol"})
 """Operations that need no credential; an enrolment shows its invite, a sign-in its signature."""
 
-NEVER_REFUSED = frozenset(
+REVOCATION_OPERATIONS = frozenset(
     {
         "revoke_token",
         "revoke_current_token",
         "end_session",
         "delete_webhook",
-        "remove_person",
+        "delete_user",
         "remove_passkey",
     }
 )
@@ -40,7 +40,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_model_card": _ALL,
     "get_model_comparison": _ALL,
     "get_node": _ALL,
-    "get_overview": _PEOPLE,
+    "get_overview": _USERS,
     "get_round": _ALL,
     "get_task": _ALL,
     "list_absences": _ALL,
@@ -91,15 +91,15 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_council": _ALL,
     "list_actions": _ALL,
     "get_action": _ALL,
-    "submit_action": _PEOPLE,
-    "sign_action": _PEOPLE,
+    "submit_action": _USERS,
+    "sign_action": _USERS,
     "draft_action": _ADMIN,
     "discard_action": _ADMIN,
-    # What people say about a task or a fault. An operator speaks for its own network, and reads of it only.
+    # What users say about a task or a fault. An operator speaks for its own network, and reads of it only.
     "decline_task": ("operator",),
     "explain_fault": ("operator",),
     "uphold_fault": _ADMIN,
-    "list_comments": _PEOPLE,
+    "list_comments": _USERS,
     # How networks come in.
     "invite_network": _ADMIN,
     "approve_enrolment": _ADMIN,
@@ -110,17 +110,17 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     # What networks declare. Only a node's operator declares for it, and sees nobody else's.
     "publish_policy": ("operator",),
     "report_sites": ("operator",),
-    "get_policy": _PEOPLE,
-    "list_policies": _PEOPLE,
-    "list_sites": _PEOPLE,
+    "get_policy": _USERS,
+    "list_policies": _USERS,
+    "list_sites": _USERS,
     "report_egress": ("operator",),
-    "list_egress": _PEOPLE,
+    "list_egress": _USERS,
     "report_withdrawal": ("operator",),
-    "get_withdrawal": _PEOPLE,
-    "list_withdrawals": _PEOPLE,
+    "get_withdrawal": _USERS,
+    "list_withdrawals": _USERS,
     "record_remedy": _ADMIN,
     # Papers. A bundle holds the audit log.
-    "get_processing_record": _PEOPLE,
+    "get_processing_record": _USERS,
     "export_evidence": ("admin", "auditor"),
     "export_audit_log": ("admin", "auditor"),
     # The audit log.
@@ -128,16 +128,16 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_audit_state": ("admin", "auditor"),
     "verify_audit_log": ("admin", "auditor"),
     # People's sessions.
-    "createDashboardTicket": _PEOPLE,
-    "open_dashboard": _PEOPLE,
+    "create_ticket": _USERS,
+    "open_dashboard": _USERS,
     "list_sessions": ("admin", "auditor"),
     "end_session": _ADMIN,
-    "list_people": ("admin", "auditor"),
-    "add_person": _ADMIN,
-    "create_person_link": _ADMIN,
-    "remove_person": _ADMIN,
-    "add_passkey": _PEOPLE,
-    "remove_passkey": _PEOPLE,
+    "list_users": ("admin", "auditor"),
+    "create_user": _ADMIN,
+    "create_user_link": _ADMIN,
+    "delete_user": _ADMIN,
+    "add_passkey": _USERS,
+    "remove_passkey": _USERS,
     # How busy the hub is, and who is told of what happens.
     "get_metrics": _ALL,
     "create_webhook": _ADMIN,
@@ -157,7 +157,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
 }
 
 
-def roles_for(operation: str) -> tuple[Role, ...]:
+def get_allowed_roles(operation: str) -> tuple[Role, ...]:
     """The roles that an operation is for.
 
     Raises:
@@ -172,31 +172,31 @@ def may(principal: Principal, operation: str) -> bool:
     """Whether the role allows the operation, and the credential was not narrowed to others."""
     if principal.operations is not None and operation not in principal.operations:
         return False
-    return principal.role in roles_for(operation)
+    return principal.role in get_allowed_roles(operation)
 
 
 def require(principal: Principal, operation: str) -> None:
     """Raises NotAllowed, with a sentence that says what is needed, unless ``may``."""
-    roles = roles_for(operation)
+    roles = get_allowed_roles(operation)
     if principal.role not in roles:
         needed = " or ".join(roles)
-        raise NotAllowed(f"this needs the role {needed}; yours is {principal.role}")
+        raise NotAllowedError(f"this needs the role {needed}; yours is {principal.role}")
     if not may(principal, operation):
-        raise NotAllowed(f"this token was narrowed to other operations than {operation}")
+        raise NotAllowedError(f"this token was narrowed to other operations than {operation}")
 
 
 def require_node(principal: Principal, node: str) -> None:
     """Raises NotAllowed when an operator acts for another network's node."""
     if principal.role == "operator" and principal.node != node:
-        raise NotAllowed(f"you operate the node {principal.node}, not {node}")
+        raise NotAllowedError(f"you operate the node {principal.node}, not {node}")
 
 
 def require_fresh(principal: Principal, now_unix_s: int) -> None:
     """Raises NotAllowed for a session that was opened long ago."""
     if not principal.is_fresh(now_unix_s):
-        raise NotAllowed("this needs a sign-in of the last half hour", code="sign_in_again")
+        raise NotAllowedError("this needs a sign-in of the last half hour", code="sign_in_again")
 
 
-def operations_of(role: Role) -> frozenset[str]:
+def list_operations(role: Role) -> frozenset[str]:
     """All that a role may do."""
     return frozenset(operation for operation, roles in ALLOWED.items() if role in roles)

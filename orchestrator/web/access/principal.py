@@ -25,14 +25,14 @@ class Principal:
     node: str | None = None
     operations: frozenset[str] | None = None
     token: int | None = None
-    person: int | None = None
+    user: int | None = None
     """The number of who is at a browser, if the hub knows them by name."""
     signed_in_unix_s: int | None = None
     """Since when there is the session; None for a token."""
     session: int | None = None
     """The id of the browser session, if the request came with one."""
     passkey: int | None = None
-    """The id of the passkey that the person signed in with."""
+    """The id of the passkey that the user signed in with."""
     token_hash: str | None = field(default=None, repr=False)
     """The hash of the API token that was presented; it changes when the token is rotated."""
 

@@ -11,25 +11,25 @@ import math
 from dataclasses import dataclass
 
 from contracts.api.identity import Role
-from orchestrator.common.errors import TooManyRequests
-from orchestrator.web.access.addresses import network_of
-from orchestrator.web.access.permissions import NEVER_REFUSED
+from orchestrator.common.errors import TooManyRequestsError
+from orchestrator.web.access.addresses import normalize_address
+from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.rates import Rate
 
-PROMPT_REFUSALS = 60
+AUTH_FAILURE_BURST = 60
 """Wrong credentials of an address that are answered at once; then one after each pause."""
-REFUSAL_PAUSE_S = 0.1
-LONGEST_REFUSAL_S = 2.0
+AUTH_FAILURE_INTERVAL_S = 0.1
+MAX_AUTH_FAILURE_DELAY_S = 2.0
 """An honest client whose token has ended waits no longer to be told, whoever shares its address."""
 
-TIMES_FOR_ALL = 5
+PRIVILEGED_RATE_FACTOR = 5
 """How much more than a network an admin and the coordinator may ask, who do so for everybody."""
 _ALL = "all"
-STRANGERS_ADDRESSES = 20
+ANONYMOUS_SHARES = 20
 """So many at least have to join in before strangers have used up what all of them together may ask."""
-BODY_OF_ONE_BYTES = 1 << 14
+BODY_BYTES_PER_REQUEST = 1 << 14
 """A body counts as one more request for each of these, because reading JSON takes the processor."""
 
 
@@ -42,7 +42,7 @@ class Limits:
 
     requests: str | None = "6000/minute"
     contract_signatures: str = "600/minute"
-    refusal_pause_s: float = REFUSAL_PAUSE_S
+    auth_failure_interval_s: float = AUTH_FAILURE_INTERVAL_S
     processes: int = 1
 
     def check(self) -> None:
@@ -61,51 +61,54 @@ class Throttle:
 
     def __init__(self, limits: Limits) -> None:
         self._requests = {} if limits.requests is None else _by_role(limits.share(limits.requests))
-        self._contract_signatures = _pace(limits.share(limits.contract_signatures))
-        of_strangers = limits.share(limits.contract_signatures)
-        self._strangers_signatures = _pace(of_strangers)
+        self._contract_signatures = _build_limiter(limits.share(limits.contract_signatures))
+        anonymous_rate = limits.share(limits.contract_signatures)
+        self._anonymous_signatures = _build_limiter(anonymous_rate)
         """Of all strangers together: what the chain's provider is asked may cost money."""
-        self._an_addresses_signatures = _pace(
-            Rate(max(1, of_strangers.amount // STRANGERS_ADDRESSES), of_strangers.window_s)
+        self._signatures_per_address = _build_limiter(
+            Rate(max(1, anonymous_rate.amount // ANONYMOUS_SHARES), anonymous_rate.window_s)
         )
-        self._refusals = RateLimiter(PROMPT_REFUSALS, limits.refusal_pause_s)
+        self._refusals = RateLimiter(AUTH_FAILURE_BURST, limits.auth_failure_interval_s)
 
-    def request(self, principal: Principal, operation: str | None = None) -> None:
+    def check_request(self, principal: Principal, operation: str | None = None) -> None:
         """Somebody known asks for something. Raises TooManyRequests.
 
         What ends a token counts for the token that asks: else a thief could keep a member from it.
         """
         if self._requests:
-            account = principal.key if operation in NEVER_REFUSED else principal.account
+            account = principal.key if operation in REVOCATION_OPERATIONS else principal.account
             _require(self._requests[principal.role].take(account))
 
-    def body(self, principal: Principal, size_bytes: int) -> None:
+    def check_body(self, principal: Principal, size_bytes: int) -> None:
         """Somebody known sent a body; a large one takes as long as many requests. Raises TooManyRequests."""
-        if self._requests and size_bytes >= BODY_OF_ONE_BYTES:
-            pace = self._requests[principal.role]
-            _require(pace.take(principal.account, cost=size_bytes // BODY_OF_ONE_BYTES))
+        if self._requests and size_bytes >= BODY_BYTES_PER_REQUEST:
+            limiter = self._requests[principal.role]
+            _require(limiter.take(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST))
 
-    def refusal(self, address: str) -> float:
+    def auth_failure_delay_s(self, address: str) -> float:
         """An address showed a credential that is worth nothing; how long the answer waits."""
-        return min(LONGEST_REFUSAL_S, self._refusals.take(network_of(address), LONGEST_REFUSAL_S))
+        return min(
+            MAX_AUTH_FAILURE_DELAY_S,
+            self._refusals.take(normalize_address(address), MAX_AUTH_FAILURE_DELAY_S),
+        )
 
-    def contract_signature(self, asker: str, strangers_address: str | None = None) -> None:
+    def check_contract_signature(self, account: str, anonymous_address: str | None = None) -> None:
         """Somebody sends a signature that only the chain can judge. Raises TooManyRequests."""
-        _require(self._contract_signatures.take(asker))
-        if strangers_address is not None:
-            _require(self._an_addresses_signatures.take(strangers_address))
-            _require(self._strangers_signatures.take(_ALL))
+        _require(self._contract_signatures.take(account))
+        if anonymous_address is not None:
+            _require(self._signatures_per_address.take(anonymous_address))
+            _require(self._anonymous_signatures.take(_ALL))
 
 
 def _by_role(rate: Rate) -> dict[Role, RateLimiter]:
-    of_all = _pace(Rate(rate.amount * TIMES_FOR_ALL, rate.window_s))
-    return dict.fromkeys(ROLES, _pace(rate)) | {"admin": of_all, "coordinator": of_all}
+    privileged = _build_limiter(Rate(rate.amount * PRIVILEGED_RATE_FACTOR, rate.window_s))
+    return dict.fromkeys(ROLES, _build_limiter(rate)) | {"admin": privileged, "coordinator": privileged}
 
 
-def _pace(rate: Rate) -> RateLimiter:
+def _build_limiter(rate: Rate) -> RateLimiter:
     return RateLimiter(rate.amount, rate.window_s / rate.amount)
 
 
 def _require(wait_s: float) -> None:
     if wait_s > 0:
-        raise TooManyRequests("too many requests; wait before the next one", math.ceil(wait_s))
+        raise TooManyRequestsError("too many requests; wait before the next one", math.ceil(wait_s))

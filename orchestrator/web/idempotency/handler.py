@@ -19,12 +19,12 @@ from orchestrator.web.problems import as_problem
 KEY_HEADER = "Idempotency-Key"
 REPLAYED_HEADER = "Idempotency-Replayed"
 KEY_PATTERN = r"[\x21-\x7e]{1,200}"
-_GIVEN_ONCE = "no-store"
+_NO_STORE = "no-store"
 _KEPT_HEADERS = ("content-type", "location", "etag")
 _DECIDED = frozenset({404, 409, 410, 412, 422})
 
 
-async def answered_once(
+async def handle_idempotently(
     request: Request,
     service: IdempotencyService,
     owner: str,
@@ -39,30 +39,30 @@ async def answered_once(
         raise UnprocessableError(
             f"{KEY_HEADER} has 1 to 200 visible ASCII characters", code="invalid_idempotency_key"
         )
-    asked = f"{request.url.path}?{request.url.query}\n".encode() + await request.body()
-    found = await run_in_threadpool(service.begin, owner=owner, operation=operation, key=key, request=asked)
+    content = f"{request.url.path}?{request.url.query}\n".encode() + await request.body()
+    found = await run_in_threadpool(service.begin, owner=owner, operation=operation, key=key, request=content)
     if found.status is not None:
         return Response(found.body, found.status, {**found.headers, REPLAYED_HEADER: "true"})
     try:
-        response = await _answer(request, handle)
+        response = await _respond(request, handle)
     except Exception:
         await run_in_threadpool(service.release, found)
         raise
     if response.status_code < 300 or response.status_code in _DECIDED:
         headers = {name: response.headers[name] for name in _KEPT_HEADERS if name in response.headers}
-        body = None if _GIVEN_ONCE in response.headers.get("cache-control", "") else bytes(response.body)
+        body = None if _NO_STORE in response.headers.get("cache-control", "") else bytes(response.body)
         await run_in_threadpool(service.finish, found, response.status_code, headers, body)
     else:
         await run_in_threadpool(service.release, found)
     return response
 
 
-def holds_a_secret(response: Response) -> None:
+def mark_no_store(response: Response) -> None:
     """A dependency of operations whose answer holds a secret: nobody keeps it."""
-    response.headers["Cache-Control"] = _GIVEN_ONCE
+    response.headers["Cache-Control"] = _NO_STORE
 
 
-async def _answer(request: Request, handle: Callable[[Request], Awaitable[Response]]) -> Response:
+async def _respond(request: Request, handle: Callable[[Request], Awaitable[Response]]) -> Response:
     """The answer, also where it is a refusal."""
     try:
         return await handle(request)

@@ -8,7 +8,7 @@ from sqlalchemy.orm import Mapped, mapped_column
 from orchestrator.database.base import Record
 
 
-class KeptRequest(Record):
+class IdempotencyRecord(Record):
     """One request: ``scope`` says whose key of which operation it is, ``fingerprint`` what was asked.
 
     Who knows its ``claim`` may answer it. ``status`` is None until then, ``body`` also if it held a secret.

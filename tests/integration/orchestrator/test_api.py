@@ -418,6 +418,6 @@ def test_events_are_replayed_after_an_id_and_followed(rig: Rig, server: str) -> 
 
 
 def test_the_number_of_followers_is_bounded(rig: Rig) -> None:
-    rig.app.state.services[EventFeed].max_followers = 0
+    rig.app.state.services[EventFeed].max_subscribers = 0
     response = rig.auditor.get("/v1/events")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")

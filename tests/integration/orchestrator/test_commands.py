@@ -159,7 +159,7 @@ def test_what_is_refused_leaves_no_file(rig: Rig, terminal: Terminal, tmp_path: 
     create = ("tokens", "create", "--name", "x", "--out", str(out), "--role")
     assert terminal.as_holder(auditor, *create, "admin") == (ExitCode.REFUSED, "not_allowed")
     assert terminal.as_holder(admin, *create, "emperor") == (ExitCode.BAD_INPUT, "invalid_request")
-    assert terminal.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unacceptable")
+    assert terminal.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unprocessable")
     assert terminal.as_holder(admin, "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
     assert not out.exists()
     (tmp_path / "file").write_text("no folder")
@@ -175,9 +175,9 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
     watch = ("rounds", "watch", "--task", "1", "--url", terminal.url, "--token-file", str(auditor))
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(CliRunner().invoke, app, [*watch, "--round", "1", "--json"])
-        followers = rig.app.state.services[EventFeed]
+        subscribers = rig.app.state.services[EventFeed]
         deadline_s = time.monotonic() + DEADLINE_S
-        while followers.followers == 0:
+        while subscribers.subscribers == 0:
             assert time.monotonic() < deadline_s
             time.sleep(0.01)
         rig.play_round(1)
@@ -287,7 +287,7 @@ def test_a_browser_is_signed_out_at_once(rig: Rig, terminal: Terminal) -> None:
     number = str(listed["items"][0]["session"])
     assert terminal.as_holder(auditor, "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
     assert terminal.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.OK
-    assert [sessions.holder_of(secret) is None for secret in secrets] == [True, False]
+    assert [sessions.authenticate(secret) is None for secret in secrets] == [True, False]
     assert terminal.as_holder(admin, "sessions", "end", "--session", number) == (
         ExitCode.BAD_INPUT,
         "not_found",

@@ -11,7 +11,7 @@ from fastapi.testclient import TestClient
 from orchestrator.app import create_app
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.options import AppOptions
-from orchestrator.production_checks import weaknesses
+from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web.headers import DEFAULT_HEADERS
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
@@ -108,12 +108,12 @@ def production(tmp_path: Path, **changes: Any) -> Settings:
 
 
 def test_strong_settings_are_taken(tmp_path: Path) -> None:
-    assert weaknesses(production(tmp_path)) == ()
+    assert find_insecure_settings(production(tmp_path)) == ()
 
 
 def test_production_is_what_nobody_has_to_ask_for() -> None:
     assert Settings().mode == "production"
-    assert any("public_url in hub.toml" in each for each in weaknesses(Settings()))
+    assert any("public_url in hub.toml" in each for each in find_insecure_settings(Settings()))
 
 
 @pytest.mark.parametrize(
@@ -141,16 +141,16 @@ def test_weak_settings_are_refused_and_named(tmp_path: Path, change: dict[str, A
         name: private(tmp_path / value[0], value[1], value[2]) if isinstance(value, tuple) else value
         for name, value in change.items()
     }
-    found = weaknesses(production(tmp_path, **changed))
+    found = find_insecure_settings(production(tmp_path, **changed))
     assert len(found) == 1
     assert variable in found[0]
-    assert weaknesses(production(tmp_path, **changed, mode="development")) == ()
+    assert find_insecure_settings(production(tmp_path, **changed, mode="development")) == ()
 
 
 def test_tokens_that_others_can_read_are_refused(tmp_path: Path) -> None:
     (tmp_path / "tokens").mkdir()
     private(tmp_path / "tokens" / "admin", "token", 0o644)
-    (found,) = weaknesses(production(tmp_path))
+    (found,) = find_insecure_settings(production(tmp_path))
     assert "chmod 600" in found
 
 

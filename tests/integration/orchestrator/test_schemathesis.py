@@ -33,7 +33,7 @@ from schemathesis.specs.openapi.checks import (
 
 from contracts.api.identity import Role
 from contracts.digests import sha256_digest
-from orchestrator.composition import WebhookOutlet
+from orchestrator.composition import WebhookConfig
 from orchestrator.events import feed
 from orchestrator.identity.tokens import TokenService
 from orchestrator.web.access.principal import ROLES, Principal
@@ -86,7 +86,7 @@ TOGETHER = settings(ALONE, max_examples=12, stateful_step_count=8)
 @cache
 def rig() -> Rig:
     """One for all: its folder goes with the process."""
-    outlet = WebhookOutlet(HttpReceivers(development=True), WebhookKey(b"k" * 32))
+    outlet = WebhookConfig(HttpReceivers(development=True), WebhookKey(b"k" * 32))
     made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")), outlet=outlet)
     made.post("/v1/webhooks", {"url": "http://127.0.0.1:9/nobody"})
     made.start_task()

@@ -100,7 +100,7 @@ def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
 def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tokens, "MAX_TOKENS_OF_A_NODE", FEW)
+    monkeypatch.setattr(tokens, "MAX_TOKENS_PER_NODE", FEW)
     operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "ttl_s": 60}
     answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
     assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
@@ -124,7 +124,7 @@ def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyP
     assert [ask(NODE, key) for key in range(FEW + 1)] == [409] * FEW + [429]
     assert ask(NODE, 0) == 409, "what is kept is given again"
     assert ask(OTHER, 0) == 409
-    rig.clock.unix_s += idempotency.KEPT_S
+    rig.clock.unix_s += idempotency.RETENTION_S
     assert ask(NODE, FEW) == 409
 
 

@@ -15,7 +15,7 @@ from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import log_context
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RequestRound
-from orchestrator.common.correlation import begin, correlation_id
+from orchestrator.common.correlation import correlation_id, set_correlation_id
 from orchestrator.monitoring.logs import log_handler
 
 TOKEN = "collegium_" + "Zx9" * 14
@@ -70,13 +70,13 @@ def test_an_exception_stays_in_its_line(log: Log) -> None:
 
 
 def test_what_is_bound_stands_in_the_line(log: Log) -> None:
-    begin("request-1")
+    set_correlation_id("request-1")
     intent = Intent(5, "k", RequestRound(1), IntentStatus.QUEUED, 1, 0, correlation_id="request-0")
     log.logger.info("before")
     with log_context(intent):
         assert correlation_id() == "request-0"
         log.logger.info("meanwhile")
-    begin("request-2")
+    set_correlation_id("request-2")
     log.logger.info("after")
     shown = [(line["correlation_id"], line.get("intent"), line.get("kind")) for line in log.lines]
     assert shown == [("request-1", None, None), ("request-0", 5, "request_round"), ("request-2", None, None)]

@@ -6,7 +6,7 @@ from typing import Any
 import jsonschema_rs
 import pytest
 
-from orchestrator.app import describe_app
+from orchestrator.app import build_openapi_schema
 from orchestrator.web.access.permissions import OPEN_OPERATIONS
 from tests.support.api_description import DESCRIPTION
 
@@ -25,7 +25,7 @@ V1 = [
 
 
 def test_the_committed_description_is_the_apps() -> None:
-    assert describe_app() == DESCRIPTION, "run `make openapi`"
+    assert build_openapi_schema() == DESCRIPTION, "run `make openapi`"
 
 
 def test_ids_are_unique_and_said_by_people() -> None:

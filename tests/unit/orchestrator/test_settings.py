@@ -42,7 +42,7 @@ def test_an_epoch_of_the_audit_log_has_bounds(monkeypatch: pytest.MonkeyPatch, n
 def test_a_limit_has_a_share_for_every_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLLEGIUM_API_PROCESSES", "3")
     assert load_settings().app_options().limits.processes == 3
-    monkeypatch.setenv("COLLEGIUM_REQUEST_LIMIT", "2/minute")
+    monkeypatch.setenv("COLLEGIUM_RATE_LIMIT", "2/minute")
     with pytest.raises(SettingsError, match="2 is less than one for each of 3 processes"):
         load_settings().app_options()
     monkeypatch.setenv("COLLEGIUM_API_PROCESSES", "0")

@@ -24,10 +24,10 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import AuditedDatabase, logged_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases, open_test_database
@@ -101,9 +101,11 @@ class Hub:
         service = ArtifactService(
             AuditedDatabase(database, self.clock), self.store, grants, self.clock, 1 << 40
         )
-        with attempting(
-            Attempt(
-                lambda: Deed(UPLOAD, "c", body_digest=logged_digest(DIGEST)), "coordinator", "coordinator"
+        with audit_as(
+            AuditContext(
+                lambda: AuditAction(UPLOAD, "c", body_digest=logged_digest(DIGEST)),
+                "coordinator",
+                "coordinator",
             )
         ):
             if not is_in_pieces:
@@ -150,7 +152,7 @@ class Hub:
         """What a reader gets."""
         try:
             return self.store.read(DIGEST, 1 << 20)
-        except NotFound:
+        except NotFoundError:
             return None
 
     def sweep(self, later_s: int) -> None:

@@ -24,7 +24,13 @@ from orchestrator.artifacts.ports import (
     WrongPieceLength,
 )
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import ArtifactDigestMismatch, Conflict, NotFound, TooLarge, Unavailable
+from orchestrator.common.errors import (
+    ConflictError,
+    DigestMismatchError,
+    NotFoundError,
+    TooLargeError,
+    UnavailableError,
+)
 from tests.support.s3 import SECRET, S3Server
 
 LIMIT_BYTES = 1_000_000
@@ -70,16 +76,16 @@ def test_empty_artifact(store: ArtifactStore) -> None:
 
 def test_other_bytes_than_the_digest_are_refused(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         store.put(digest, [DATA[:-1]])
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.size_bytes(digest)
 
 
 def test_wrong_bytes_do_not_replace_right_ones(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         store.put(digest, [b"wrong"])
     assert store.read(digest, LIMIT_BYTES) == DATA
 
@@ -88,10 +94,10 @@ def test_wrong_bytes_do_not_replace_right_ones(store: ArtifactStore) -> None:
     "name", ["", "..", "../../etc/passwd", "0x12", "0x" + "AB" * 32, "0x" + "/" * 64, "\0" * 66]
 )
 def test_names_that_are_no_digests_are_refused(store: ArtifactStore, name: str) -> None:
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         store.put(name, [DATA])
     for ask in (store.size_bytes, store.chunks, lambda digest: store.read(digest, 1)):
-        with pytest.raises(NotFound):
+        with pytest.raises(NotFoundError):
             ask(name)
 
 
@@ -104,17 +110,17 @@ def test_larger_than_the_limit_is_refused_before_it_is_all_read(store: ArtifactS
             read_bytes += 1_000
             yield b"x" * 1_000
 
-    with pytest.raises(TooLarge):
+    with pytest.raises(TooLargeError):
         store.put(sha256_digest(b"x"), endless())
     assert read_bytes <= LIMIT_BYTES + 1_000
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.size_bytes(sha256_digest(b"x"))
 
 
 def test_reading_more_than_asked_for_is_refused(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
-    with pytest.raises(TooLarge):
+    with pytest.raises(TooLargeError):
         store.read(digest, len(DATA) - 1)
 
 
@@ -127,12 +133,12 @@ def test_an_interrupted_upload_leaves_nothing(store: ArtifactStore) -> None:
 
     with pytest.raises(ConnectionError):
         store.put(digest, broken())
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.size_bytes(digest)
 
 
 def test_missing_is_said_before_the_first_chunk(store: ArtifactStore) -> None:
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.chunks(sha256_digest(DATA))
 
 
@@ -147,7 +153,7 @@ def test_the_folder_holds_finished_files_only(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES)
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         store.put(sha256_digest(b"other"), [DATA])
     files = [file.relative_to(tmp_path) for file in tmp_path.rglob("*") if file.is_file()]
     assert files == [Path(digest[2:4]) / digest[2:]]
@@ -181,7 +187,7 @@ def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
     assert how_far(store) == UploadProgress(0, is_complete=False)
     assert send(store, 0, 1) == UploadProgress(1, is_complete=False)
     assert send(store, 1, 300_000) == UploadProgress(300_000, is_complete=False)
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.size_bytes(digest)
     done = UploadProgress(len(DATA), is_complete=True, is_new=True)
     assert send(store, 300_000, len(DATA)) == done
@@ -205,9 +211,9 @@ def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
     with pytest.raises(ConnectionError):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, len(DATA), len(DATA)), broken())
     assert how_far(store) == UploadProgress(1_000, is_complete=False)
-    with pytest.raises(Conflict, match="go on from there"):
+    with pytest.raises(ConflictError, match="go on from there"):
         send(store, 0, len(DATA))
-    with pytest.raises(Conflict, match="go on from there"):
+    with pytest.raises(ConflictError, match="go on from there"):
         send(store, 1_001, len(DATA))
     assert send(store, 1_000, len(DATA)).is_complete
 
@@ -221,15 +227,15 @@ def test_uploaders_do_not_disturb_one_another(store: ArtifactStore) -> None:
 
 def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
     send(store, 0, 1_000, data=b"\0" * len(DATA))
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         send(store, 1_000, len(DATA))
     assert how_far(store).offset_bytes == 0
     with pytest.raises(WrongPieceLength):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, 10, len(DATA)), [b"x" * 11])
     assert how_far(store).offset_bytes == 0
-    with pytest.raises(TooLarge):
+    with pytest.raises(TooLargeError):
         store.append(sha256_digest(DATA), "a", UploadPiece(0, 1, LIMIT_BYTES + 1), [b"x"])
-    with pytest.raises(ArtifactDigestMismatch):
+    with pytest.raises(DigestMismatchError):
         store.append("../../x", "a", UploadPiece(0, 1, 1), [b"x"])
 
 
@@ -242,7 +248,7 @@ def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStor
     assert store.size_bytes(digest) == len(DATA)
     assert store.remove_untouched(digest, LATER)
     assert not store.remove_untouched(digest, LATER)
-    with pytest.raises(NotFound):
+    with pytest.raises(NotFoundError):
         store.size_bytes(digest)
     other = UploadPiece(0, 1, 2)
     store.append(digest, "a", other, [b"x"])
@@ -272,7 +278,7 @@ def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
         piece = UploadPiece(0, 10, len(DATA))
         first = thread.submit(store.append, sha256_digest(DATA), "a", piece, slow())
         assert begun.wait(60)
-        with pytest.raises(Conflict, match="on its way"):
+        with pytest.raises(ConflictError, match="on its way"):
             how_far(store)
         assert how_far(store, "another").offset_bytes == 0
         go_on.set()
@@ -384,7 +390,7 @@ def test_what_is_set_aside_comes_back(
     store.put(digest, [DATA])
 
     def new_mark(*_: object) -> dict[str, int]:
-        with pytest.raises(NotFound):
+        with pytest.raises(NotFoundError):
             store.size_bytes(digest)
         if is_killed:
             raise SystemExit
@@ -411,5 +417,5 @@ def test_a_bucket_that_does_not_work_is_no_missing_artifact(
     store = BucketArtifactStore(
         urls.get(fault) or s3.new_bucket(), Space(tmp_path, LIMIT_BYTES), credentials_file=key_file
     )
-    with pytest.raises(Unavailable, match=f"at 127.0.0.1 does not work.*{remedy}"):
+    with pytest.raises(UnavailableError, match=f"at 127.0.0.1 does not work.*{remedy}"):
         store.size_bytes(sha256_digest(DATA))

@@ -23,13 +23,13 @@ from orchestrator.audit.service import AuditService, logged_digest
 from orchestrator.audit.tables import AuditRowRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import Database, UnitOfWork, connect_database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE, Attempt, Deed
+from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
 from orchestrator.web.pagination import Listing
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig, confirm_link
@@ -192,7 +192,7 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
         ("anonymous", "list_tasks", "unauthenticated"),
         ("admin", "sign_in", None),
         ("admin", "sign_out", None),
-        ("admin", "createDashboardTicket", None),
+        ("admin", "create_ticket", None),
         ("admin", "sign_in_by_link", None),
     ]
     # Neither the secrets nor digests that a guess could be tried against.
@@ -260,7 +260,7 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
     rig.draft_admission(0)
 
     def fail(self: object, entry: AuditEntry) -> AuditRow:
-        raise RecordsUnavailable("the disk is full")
+        raise DatabaseUnavailableError("the disk is full")
 
     with monkeypatch.context() as patched:
         patched.setattr(AuditRepository, "append", fail)
@@ -273,9 +273,9 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
     assert len(log_of(rig)) == 1
 
 
-def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenticated") -> Attempt:
+def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenticated") -> AuditContext:
     role = NO_ROLE if principal == ANONYMOUS else principal
-    return Attempt(lambda: Deed("propose", "c", task), principal, role, reason, account=principal)
+    return AuditContext(lambda: AuditAction("propose", "c", task), principal, role, reason, account=principal)
 
 
 def rows_of(rig: Rig) -> list[tuple[str, int | None, str | None]]:

@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from orchestrator.common.batcher import Batcher
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from tests.support.waiting import DEADLINE_S, until
 
 
@@ -19,14 +19,14 @@ class Work:
         self.groups: list[list[int]] = []
 
     def __call__(self, asked: Sequence[int]) -> list[int | Exception]:
-        """The squares; RuntimeError where 13 is among them, RecordsUnavailable with 99."""
+        """The squares; RuntimeError where 13 is among them, DatabaseUnavailableError with 99."""
         self.groups.append(list(asked))
         self.begun.set()
         assert self.may_go_on.wait(DEADLINE_S)
         if 13 in asked:
             raise RuntimeError("thirteen")
         if 99 in asked:
-            raise RecordsUnavailable("ninety-nine")
+            raise DatabaseUnavailableError("ninety-nine")
         return [ValueError(str(each)) if each < 0 else each * each for each in asked]
 
 
@@ -34,11 +34,11 @@ def while_one_works(work: Work, most: int, asked: Sequence[int]) -> list[Future[
     """What becomes of 1 and of what is asked while the work for that is going on."""
     batcher = Batcher(work, most)
     with ThreadPoolExecutor(len(asked) + 1) as threads:
-        futures = [threads.submit(batcher.ask, 1)]
+        futures = [threads.submit(batcher.submit, 1)]
         assert work.begun.wait(DEADLINE_S)
         for number in asked:
             waiting = len(batcher._waiting)
-            futures.append(threads.submit(batcher.ask, number))
+            futures.append(threads.submit(batcher.submit, number))
             until(lambda before=waiting: len(batcher._waiting) > before)  # type: ignore[misc]
         work.may_go_on.set()
     return futures
@@ -48,7 +48,7 @@ def test_who_comes_alone_is_answered_at_once() -> None:
     work = Work()
     work.may_go_on.set()
     batcher = Batcher(work, 10)
-    assert [batcher.ask(number) for number in (2, 3)] == [4, 9]
+    assert [batcher.submit(number) for number in (2, 3)] == [4, 9]
     assert work.groups == [[2], [3]]
 
 
@@ -86,22 +86,22 @@ def test_a_database_that_is_gone_is_not_asked_once_for_each() -> None:
     work = Work()
     futures = while_one_works(work, 10, [2, 99, 4])
     for future in futures[1:]:
-        with pytest.raises(RecordsUnavailable):
+        with pytest.raises(DatabaseUnavailableError):
             future.result()
     assert work.groups == [[1], [2, 99, 4]]
 
 
 def test_nobody_waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("orchestrator.common.batcher.LONGEST_WAIT_S", 0.01)
+    monkeypatch.setattr("orchestrator.common.batcher.TIMEOUT_S", 0.01)
     work = Work()
     batcher = Batcher(work, 10)
     with ThreadPoolExecutor(1) as threads:
-        first = threads.submit(batcher.ask, 1)
+        first = threads.submit(batcher.submit, 1)
         assert work.begun.wait(DEADLINE_S)
-        with pytest.raises(RecordsUnavailable):
-            batcher.ask(2)
+        with pytest.raises(DatabaseUnavailableError):
+            batcher.submit(2)
         work.may_go_on.set()
         assert first.result(DEADLINE_S) == 1
     # Who gave up is forgotten, and the next is served.
-    assert batcher.ask(3) == 9
+    assert batcher.submit(3) == 9
     assert work.groups == [[1], [3]]

@@ -23,17 +23,17 @@ from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import AuditRowRow
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.composition import WebhookOutlet
+from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.words import TEXTS_FOLDER
-from orchestrator.database.alerts.tables import Notice
+from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import Person, RoleGrant
+from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.users import UserService
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.access.throttle import Limits
 from orchestrator.web.services import Services
@@ -103,7 +103,7 @@ class Hub:
 
 @pytest.fixture
 def hub(story: Story) -> Hub:
-    outlet = WebhookOutlet(ReceiversDouble(), WebhookKey(b"k" * 32))
+    outlet = WebhookConfig(ReceiversDouble(), WebhookKey(b"k" * 32))
     return Hub(story, app_over(story, outlet, public_url="https://hub.test"))
 
 
@@ -129,7 +129,7 @@ def test_an_empty_hub(story: Story, hub: Hub) -> None:
     story.happen(events.NodeAdmitted(AARE, AARE, 1, story.time_unix_s))
     hub.opens("/", "no-task", "calm")
     with story.database.write() as unit:
-        unit.add(Notice("nodes", "no round is requested"))
+        unit.add(AlertRecord("nodes", "no round is requested"))
     hub.opens("/", "no-task", "problems", says="The hub needs care")
 
 
@@ -424,10 +424,10 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
-    hub.opens("/settings/people", "people-none")
-    hub.opens("/settings/people/new", "new-person")
+    hub.opens("/settings/users", "users-none")
+    hub.opens("/settings/users/new", "new-user")
     hub.opens("/account", "account-token")
-    made = hub.sends("/settings/people/new", "secret-link", name="Ada", role="admin")
+    made = hub.sends("/settings/users/new", "secret-link", name="Ada", role="admin")
     ada = TestClient(hub.app, base_url="https://hub.test", headers={"accept": "text/html"})
     assert leads(ada.get("/")) == ["sign-in"]
     link = re.findall(r'data-copy="(.*?)"', made.text)[0]
@@ -441,15 +441,17 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
     assert leads(by_number.get("/account")) == ["account-impossible"]
     for end, question in (
         ("link", "link"),
-        ("removal", "remove-person"),
+        ("removal", "remove-user"),
         ("passkeys/1/removal", "remove-passkey"),
     ):
-        hub.opens(f"/settings/people/1/{end}", f"ask-{question}")
-    ben = hub.services[PeopleService].came_by_provider(Person("7", "Ben", frozenset()), RoleGrant("auditor"))
+        hub.opens(f"/settings/users/1/{end}", f"ask-{question}")
+    ben = hub.services[UserService].record_sso_sign_in(
+        OidcIdentity("7", "Ben", frozenset()), RoleGrant("auditor")
+    )
     at_bens = TestClient(hub.app, cookies={"collegium_session": hub.services[SessionService].open(ben)})
     assert leads(at_bens.get("/account")) == ["account-provider"]
-    hub.opens("/settings/people", "people", says="knows 2 people by name; 1 may decide")
-    hub.sends("/settings/people/1/removal", "people")
+    hub.opens("/settings/users", "users", says="knows 2 users by name; 1 may decide")
+    hub.sends("/settings/users/1/removal", "users")
     answer = ada.post("/networks/invite", data={"network": 'A "b"'}, headers={"origin": "https://hub.test"})
     assert (leads(answer), answer.status_code) == (["kept-form"], 401)
     assert 'name="network" value="A &#34;b&#34;"' in answer.text
@@ -483,7 +485,7 @@ def test_what_goes_wrong(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch
     hub.sends("/tasks/new", "problem-other", step="none")
     old = hub.browser()
     story.time_unix_s += FRESH_S
-    for path in ("/settings/people/new", "/settings/access/new"):
+    for path in ("/settings/users/new", "/settings/access/new"):
         assert leads(old.post(path, data={"name": "Eve", "role": "admin"})) == ["problem-stale"]
     hasty = browser_of(story, app_over(story, limits=Limits(requests="1/minute")), "auditor")
     assert [leads(hasty.get("/tasks")) for _ in range(2)] == [["tasks-none"], ["problem-busy"]]

@@ -23,7 +23,7 @@ from orchestrator import dashboard
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets, live
 from orchestrator.dashboard.words import LANGUAGES, TEXTS_FOLDER, language_of, words_in
-from orchestrator.database.alerts.tables import Notice
+from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
@@ -206,7 +206,7 @@ def test_nothing_from_outside_becomes_markup(story: Story) -> None:
         for subject in (*NAMES, SPEC.digest):
             unit[NameRepository].set_name(subject, hostile)
         unit[SpecRepository].upsert(SPEC.digest, hostile)
-        unit.add(Notice("disk", hostile))
+        unit.add(AlertRecord("disk", hostile))
     comments, said = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
     comments.decline(operator_of(BIRS), 2, BIRS, said)
     comments.comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)

@@ -256,7 +256,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
     story.time_unix_s = int(time.time())
     assert confirm_link(browser, link["url"]).status_code == 303
-    session = browser.app.state.services[SessionService].holder_of(browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = browser.app.state.services[SessionService].authenticate(browser.cookies[COOKIE])  # type: ignore[attr-defined]
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
     assert browser.get(link["url"]).status_code == 401, "it works once"
@@ -282,7 +282,7 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
     sessions = SessionService(story.database, story)
     holder = TokenService(story.database, story).authenticate(_token(story))
     assert holder is not None
-    first, ticket = sessions.open(holder), sessions.link(holder).url.partition("=")[2]
+    first, ticket = sessions.open(holder), sessions.create_link(holder).url.partition("=")[2]
 
     def kept(kind: SessionKind, text: str) -> bool:
         with story.database.read() as unit:
@@ -298,7 +298,7 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> No
     assert not kept("session", f"session:{first}")
     assert not kept("ticket", f"ticket:{ticket}")
     assert kept("session", f"session:{second}")
-    opened = sessions.holder_of(second)
+    opened = sessions.authenticate(second)
     assert opened is not None
     assert opened == replace(
         holder,

@@ -8,7 +8,7 @@ import pytest
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.outbox.queries import OutboxRepository
-from orchestrator.database.lease.service import LeaseLost, claimed
+from orchestrator.database.lease.service import LeaseLostError, claim_lease
 from orchestrator.database.lease.tables import Lease
 from orchestrator.worker.loop import Worker
 from tests.support.databases import Databases
@@ -82,7 +82,7 @@ def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
     rig.chain.mine()
     # It wakes up in the middle of a turn, behind the question whether it holds the lease.
     for act in (first.indexer.run_once, first.outbox.run_once):
-        with pytest.raises(LeaseLost):
+        with pytest.raises(LeaseLostError):
             act()
     assert rig.chain.pool_size == 0
     first.run_once()
@@ -115,7 +115,7 @@ def test_a_worker_that_is_started_again_need_not_wait_for_itself(rig: Rig) -> No
     assert again.lease is not None
     assert first.lease is not None
     assert again.lease.hold()
-    with pytest.raises(LeaseLost), rig.database.read() as unit:
+    with pytest.raises(LeaseLostError), rig.database.read() as unit:
         first.lease.require(unit)
     assert not first.lease.hold(), "the one that was there before waits like any other"
     for worker in (first, again):
@@ -150,4 +150,4 @@ def test_a_worker_that_stops_lets_the_next_begin_at_once(rig: Rig, workers: tupl
     ],
 )
 def test_who_gets_the_lease(known: Lease | None, fence: int | None, wanted: Lease | None) -> None:
-    assert claimed(known, "a", fence, now_unix_s=100, duration_s=15) == wanted
+    assert claim_lease(known, "a", fence, now_unix_s=100, duration_s=15) == wanted

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy.engine import make_url
 
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
-from orchestrator.database.engine import LONGEST_WAIT_S
+from orchestrator.database.engine import LOCK_TIMEOUT_S
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.migrations.migrate import migrate
@@ -80,7 +80,7 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
             if writes_after:
                 unit[StreamRepository].append(Announcement("something else"), 0)
 
-    with pytest.raises(RecordsUnavailable):
+    with pytest.raises(DatabaseUnavailableError):
         interrupted()
     assert lines(database) == 0
     with database.write() as unit:
@@ -91,11 +91,11 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
 def test_nobody_waits_for_the_write_lock_without_an_end(
     database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("orchestrator.database.engine._LONGEST_WAIT_MS", 50)
+    monkeypatch.setattr("orchestrator.database.engine._LOCK_TIMEOUT_MS", 50)
     holder, hasty = connect_database(database_url), connect_database(database_url)
     with holder.write() as held:
         assert held[StreamRepository].last_id() == 0
-        with pytest.raises(RecordsUnavailable), hasty.write() as unit:
+        with pytest.raises(DatabaseUnavailableError), hasty.write() as unit:
             unit[StreamRepository].last_id()
         assert lines(hasty) == 0
     with hasty.write() as unit:
@@ -119,7 +119,7 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
             writer.start()
         began_s = time.monotonic()
         assert lines(database) == 0
-        assert time.monotonic() - began_s < LONGEST_WAIT_S / 2, "it did not wait until the writers gave up"
+        assert time.monotonic() - began_s < LOCK_TIMEOUT_S / 2, "it did not wait until the writers gave up"
     for writer in writers:
         writer.join()
     assert lines(database) == len(writers)
@@ -131,14 +131,14 @@ def test_who_finds_no_connection_is_told_so(database: SqlDatabase, monkeypatch: 
     with ExitStack() as readers:
         for _ in range(MAX_CONNECTIONS):
             readers.enter_context(database.read())[StreamRepository].last_id()
-        with pytest.raises(RecordsUnavailable):
+        with pytest.raises(DatabaseUnavailableError):
             lines(database)
     assert lines(database) == 0
 
 
 def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
     database = connect_database(f"postgresql://nobody@/nothing?host={tmp_path}")
-    with pytest.raises(RecordsUnavailable), database.read() as unit:
+    with pytest.raises(DatabaseUnavailableError), database.read() as unit:
         unit[StreamRepository].last_id()
     database.close()
 

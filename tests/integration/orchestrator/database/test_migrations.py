@@ -16,7 +16,7 @@ from collegium.cli.main import app
 from orchestrator.database.base import all_tables
 from orchestrator.database.engine import open_engine
 from orchestrator.migrations.migrate import alembic_config, migrate
-from orchestrator.migrations.revision import UnknownSchema, is_migrated, revisions
+from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
 from tests.support.databases import Databases, all_rows
 
 SCHEMAS = {"0104": "6dfe8a642d5836cd"}
@@ -46,7 +46,7 @@ def test_a_database_of_an_unknown_revision_is_refused(
     with engine.begin() as connection:
         connection.exec_driver_sql(f"CREATE TABLE alembic_version AS SELECT '{revision}' AS version_num")
     engine.dispose()
-    with pytest.raises(UnknownSchema, match=advice):
+    with pytest.raises(UnknownSchemaError, match=advice):
         migrate(url)
     done = CliRunner().invoke(app, ["projection", "check", "--json"], env={"COLLEGIUM_DATABASE_URL": url})
     error = json.loads(done.stdout)["error"]

@@ -17,12 +17,12 @@ from collegium.system.retry import call_with_retry
 from contracts.audit.integrity import check_log
 from deploy.demo.ports import free_ports
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import open_engine
-from orchestrator.database.postgresql_timeout import DeadlineConnection
+from orchestrator.database.postgresql_timeout import TimeoutConnection
 from orchestrator.migrations.migrate import migrate
-from orchestrator.web.access.audit_context import attempt_here
+from orchestrator.web.access.audit_context import build_local_context
 from tests.support.databases import PostgresqlDatabases
 from tests.support.postgresql import SUPERUSER, PostgresqlServer
 from tests.support.postgresql_pool import DatabasePool
@@ -37,7 +37,7 @@ PGBOUNCER = Path("/usr/sbin/pgbouncer")
 def engine(
     postgresql_pool: DatabasePool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Engine]:
-    monkeypatch.setattr(DeadlineConnection, "longest_answer_s", DEADLINE_S)
+    monkeypatch.setattr(TimeoutConnection, "response_timeout_s", DEADLINE_S)
     databases = PostgresqlDatabases(postgresql_pool)
     yield open_engine(databases.new(tmp_path))
     databases.close()
@@ -74,7 +74,7 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
             unit[AuditRepository].last()
 
     try:
-        with pytest.raises(RecordsUnavailable) as refused:
+        with pytest.raises(DatabaseUnavailableError) as refused:
             stopped_halfway()
         assert "did not answer within 1 s" in str(refused.value.__cause__)
     finally:
@@ -106,7 +106,7 @@ def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
 
 def test_several_processes_write_through_a_pooler(pooled_url: str) -> None:
     migrate(pooled_url)
-    entry = attempt_here("test").entry("done", 0)
+    entry = build_local_context("test").entry("done", 0)
 
     def write(_: int) -> None:
         with closing(connect_database(pooled_url)) as database:

@@ -13,7 +13,7 @@ from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState, build_key
 from orchestrator.chain.projection.tables import DOCUMENTS
-from orchestrator.database.engine import open_engine, writing
+from orchestrator.database.engine import open_engine, with_write_lock
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.postgresql_pool import DatabasePool
@@ -100,7 +100,7 @@ def test_postgresql_without_statistics_reads_each_label_once(postgresql_pool: Da
         "SELECT sum(pg_stat_get_xact_tuples_returned(oid)) FROM pg_class WHERE relname ~ 'chain_'"
     )
     try:
-        with Session(writing(engine)) as session:
+        with Session(with_write_lock(engine)) as session:
             projection = ProjectionRepository(session)
             projection.save(*faults)
             before = session.scalar(rows_read)

@@ -20,9 +20,9 @@ from orchestrator.chain.projection.state import (
     TaskState,
     TreasuryState,
 )
-from orchestrator.common.errors import Conflict, RecordsUnavailable
+from orchestrator.common.errors import ConflictError, DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database, engine, write_lock
-from orchestrator.database.engine import open_engine, writing
+from orchestrator.database.engine import open_engine, with_write_lock
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from tests.support.databases import Databases, SqliteDatabases
@@ -52,7 +52,7 @@ def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
         }
         assert asked == {"journal_mode": "wal", "foreign_keys": 1, "synchronous": 2}
         assert connection.exec_driver_sql("PRAGMA busy_timeout").scalar() == 10_000
-    with writing(opened).begin() as connection:
+    with with_write_lock(opened).begin() as connection:
         connection.exec_driver_sql("SELECT 1")
     with opened.connect() as connection:
         assert connection.exec_driver_sql("PRAGMA busy_timeout").scalar() == 10_000
@@ -83,7 +83,7 @@ def test_a_reading_unit_changes_nothing(database: SqlDatabase) -> None:
 def test_a_key_is_taken_once(database: SqlDatabase) -> None:
     with database.write() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
-    with pytest.raises(Conflict), database.write() as unit:
+    with pytest.raises(ConflictError), database.write() as unit:
         unit[OutboxRepository].add("a", Advance(1), 1, 0)
 
 
@@ -129,7 +129,10 @@ def test_a_document_of_another_version_says_how_it_is_mended(database: SqlDataba
         unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
         (row,) = unit[ProjectionRepository].rows()
         unit[ProjectionRepository].replace([replace(row, values={**row.values, "body": "{}"})])
-    with pytest.raises(RecordsUnavailable, match="collegium projection rebuild"), database.read() as unit:
+    with (
+        pytest.raises(DatabaseUnavailableError, match="collegium projection rebuild"),
+        database.read() as unit,
+    ):
         unit[ProjectionRepository].nodes()
 
 
@@ -163,13 +166,13 @@ def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> 
 
 def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = SqliteDatabases().new(tmp_path)
-    monkeypatch.setattr(engine, "LONGEST_WAIT_S", 0.05)
-    monkeypatch.setattr(write_lock, "LONGEST_WAIT_S", 0.05)
+    monkeypatch.setattr(engine, "LOCK_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(write_lock, "LOCK_TIMEOUT_S", 0.05)
     one, other = connect_database(url), connect_database(url)
     with one.write() as unit:
         unit[StreamRepository].append(Announcement("first"), 0)
         for database in (one, other):
-            with pytest.raises(RecordsUnavailable), database.write() as second:
+            with pytest.raises(DatabaseUnavailableError), database.write() as second:
                 second[StreamRepository].last_id()
     with other.write() as unit:
         unit[StreamRepository].append(Announcement("free again"), 0)
@@ -194,6 +197,6 @@ def test_many_writers_wait_for_one_another(database: SqlDatabase) -> None:
 
 def test_a_database_without_tables_is_unavailable(tmp_path: Path, databases: Databases) -> None:
     database = connect_database(databases.empty(tmp_path))
-    with pytest.raises(RecordsUnavailable), database.read() as unit:
+    with pytest.raises(DatabaseUnavailableError), database.read() as unit:
         unit[ProjectionRepository].nodes()
     database.close()

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import pytest
 
-from orchestrator.common.errors import RecordsUnavailable, TooManyRequests, Unavailable
+from orchestrator.common.errors import DatabaseUnavailableError, TooManyRequestsError, UnavailableError
 from orchestrator.database import SqlDatabase
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed
@@ -71,18 +71,18 @@ def test_followers_from_everywhere_get_everything_in_order(setting: Setting) -> 
     setting.happen(300)
 
     async def work() -> list[list[int]]:
-        followers = [
+        subscribers = [
             asyncio.create_task(read(setting.feed, after, 700 - after)) for after in (0, 150, 300, 0)
         ]
         for _ in range(40):
             await asyncio.to_thread(setting.happen, 10)
         # One that comes late is served from the database first.
-        followers.append(asyncio.create_task(read(setting.feed, 10, 690)))
-        return await asyncio.gather(*followers)
+        subscribers.append(asyncio.create_task(read(setting.feed, 10, 690)))
+        return await asyncio.gather(*subscribers)
 
     starts = (0, 150, 300, 0, 10)
     assert run(work) == [list(range(start + 1, 701)) for start in starts]
-    assert setting.feed.followers == 0
+    assert setting.feed.subscribers == 0
 
 
 def test_more_than_memory_holds_comes_from_the_database(
@@ -112,7 +112,7 @@ def test_from_now_on(setting: Setting) -> None:
     async def work() -> list[int]:
         now = await asyncio.to_thread(setting.feed.last_event_id)
         follower = asyncio.create_task(read(setting.feed, now, 2))
-        while setting.feed._looked_to is None:
+        while setting.feed._polled_id is None:
             await asyncio.sleep(0)
         await asyncio.to_thread(setting.happen, 2)
         return await follower
@@ -135,14 +135,14 @@ def test_a_number_from_the_future_harms_nobody(setting: Setting) -> None:
 def test_a_database_that_is_away_for_a_while(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> list[int]:
         follower = asyncio.create_task(read(setting.feed, 0, 1))
-        while setting.feed._looked_to is None:
+        while setting.feed._polled_id is None:
             await asyncio.sleep(0)
         asked = asyncio.Event()
         loop = asyncio.get_running_loop()
 
         def away(*_: object) -> None:
             loop.call_soon_threadsafe(asked.set)
-            raise RecordsUnavailable("away")
+            raise DatabaseUnavailableError("away")
 
         with monkeypatch.context() as patched:
             patched.setattr(EventFeed, "events_after", away)
@@ -158,9 +158,9 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
 
     async def work() -> list[int]:
         follower = asyncio.create_task(read(setting.feed, 0, 1))
-        while setting.feed._looked_to is None:
+        while setting.feed._polled_id is None:
             await asyncio.sleep(0)
-        assert setting.feed._looking is not None
+        assert setting.feed._poller is not None
 
         with monkeypatch.context() as patched:
 
@@ -170,7 +170,7 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
                 raise ZeroDivisionError
 
             patched.setattr(EventFeed, "events_after", broken)
-            await asyncio.wait([setting.feed._looking])
+            await asyncio.wait([setting.feed._poller])
         await asyncio.to_thread(setting.happen)
         return await follower
 
@@ -179,16 +179,16 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
 
 def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.01)
-    setting.feed.max_followers = 1
+    setting.feed.max_subscribers = 1
 
     async def work() -> None:
         follower = setting.feed.follow(0, READER)
         assert [await anext(follower), await anext(follower)] == [(), ()]
-        with pytest.raises(Unavailable):
+        with pytest.raises(UnavailableError):
             await anext(setting.feed.follow(0, READER))
         await follower.aclose()  # type: ignore[attr-defined]
-        assert setting.feed.followers == 0
-        assert setting.feed._looking is None
+        assert setting.feed.subscribers == 0
+        assert setting.feed._poller is None
 
     run(work)
 
@@ -196,7 +196,7 @@ def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatc
 def test_one_member_follows_a_bounded_number_of_times(
     setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(feed_module.MAX_OF_ONE, "operator", 2)
+    monkeypatch.setitem(feed_module.MAX_PER_PRINCIPAL, "operator", 2)
     setting.happen(1)
     node, other = "0x" + "11" * 20, "0x" + "22" * 20
 
@@ -205,7 +205,7 @@ def test_one_member_follows_a_bounded_number_of_times(
         mine = [Principal(f"token {number}", "operator", 1 << 40, node, token=number) for number in range(5)]
         streams = [setting.feed.follow(0, each) for each in mine]
         got = await asyncio.gather(*(anext(stream) for stream in streams), return_exceptions=True)
-        assert sum(isinstance(each, TooManyRequests) for each in got) == 3
+        assert sum(isinstance(each, TooManyRequestsError) for each in got) == 3
         await streams[0].aclose()
         for principal in (mine[0], Principal("other", "operator", 1 << 40, other, token=9)):
             streams.append(setting.feed.follow(0, principal))
@@ -241,7 +241,7 @@ def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch:
 
 def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
     """And nobody else."""
-    setting.feed._past = RateLimiter(2, 1000.0)
+    setting.feed._replay_limiter = RateLimiter(2, 1000.0)
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 5.0)
     setting.happen(1)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from orchestrator.artifacts import downloads
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository
@@ -92,7 +92,7 @@ def test_a_stream_ends_with_its_credential_and_delivers_nothing_later(
 ) -> None:
     services, reader = rig.app.state.services, authenticate_operator(rig)
     if how == "session ended":
-        reader = services[SessionService].holder_of(services[SessionService].open(reader))
+        reader = services[SessionService].authenticate(services[SessionService].open(reader))
     method, path = {
         "revoked": ("DELETE", f"/v1/tokens/{reader.token}"),
         "rotated": ("POST", f"/v1/tokens/{reader.token}/rotation"),
@@ -109,13 +109,13 @@ def test_a_stream_ends_with_its_credential_and_delivers_nothing_later(
             return [event async for batch in stream for event in batch]
 
     assert asyncio.run(follow()) == []
-    assert services[EventFeed].followers == 0
+    assert services[EventFeed].subscribers == 0
 
 
 def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Refused connections that stayed open used to push the accepted streams out of the connection limit."""
-    monkeypatch.setitem(feed_module.MAX_OF_ONE, "auditor", 3)
-    monkeypatch.setitem(connections.MAX_OF_ONE, "auditor", 24)
+    monkeypatch.setitem(feed_module.MAX_PER_PRINCIPAL, "auditor", 3)
+    monkeypatch.setitem(connections.MAX_PER_PRINCIPAL, "auditor", 24)
     token = rig.auditor.headers["Authorization"]
     statuses, streams = Counter[bytes](), []
     with serving(rig) as url, ExitStack() as stack:
@@ -143,7 +143,7 @@ def test_downloads_that_begin_together_respect_the_limit(monkeypatch: pytest.Mon
     limiter = downloads.Downloads()
     first, second, third = (limiter.counted(ADMIN, (piece for piece in [b"data"])) for _ in range(3))
     next(first)
-    with pytest.raises(TooManyRequests):
+    with pytest.raises(TooManyRequestsError):
         next(second)
     first.close()
     assert b"".join(third) == b"data"

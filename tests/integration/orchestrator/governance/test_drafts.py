@@ -13,7 +13,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from orchestrator.artifacts.checks import stored_spec
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import Unavailable
+from orchestrator.common.errors import UnavailableError
 from orchestrator.governance.drafts import service
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
@@ -130,7 +130,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
         rig.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec)})
 
     def away(*_: object) -> bytes:
-        raise Unavailable("the bucket does not answer")
+        raise UnavailableError("the bucket does not answer")
 
     with monkeypatch.context() as patch:
         patch.setattr(rig.artifacts, "read", away)

@@ -92,7 +92,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
         (path("rotations"), signed(rotation(expiry_unix_s=now_unix_s - 1)), 422, "expired"),
         (path("rotations"), signed(message) | {"more": 1}, 422, "invalid_request"),
         (path("rotations", NEW_KEY), stranger, 404, "unknown_node"),
-        (path("rotations"), signed(Rotation(**header(), signer="0x" + "00" * 20)), 422, "unacceptable"),
+        (path("rotations"), signed(Rotation(**header(), signer="0x" + "00" * 20)), 422, "unprocessable"),
         ("/v1/tasks/1/revocations", signed(Revocation(**header(), task=1)), 409, "wrong_nonce"),
         ("/v1/tasks/7/revocations", signed(Revocation(**header(1), task=1)), 409, "wrong_round"),
         ("/v1/tasks/7/revocations", signed(Revocation(**header(1), task=7)), 404, "not_found"),

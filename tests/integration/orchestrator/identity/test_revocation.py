@@ -11,16 +11,16 @@ from typer.testing import CliRunner
 from collegium.cli.main import app
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
-from orchestrator.common.errors import NotAllowed, Unauthenticated
-from orchestrator.composition import WebhookOutlet
+from orchestrator.common.errors import NotAllowedError, UnauthenticatedError
+from orchestrator.composition import WebhookConfig
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, SessionService
-from orchestrator.identity.single_sign_on import Person, RoleGrant
-from orchestrator.identity.tables import PasskeyRecord, PersonRecord, TokenRecord
-from orchestrator.identity.tokens import TokenOrder, TokenService
-from orchestrator.identity.users import PeopleService, PersonOrder
+from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
+from orchestrator.identity.tables import PasskeyRecord, TokenRecord, UserRecord
+from orchestrator.identity.tokens import TokenCreateRequest, TokenService
+from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey, WebhookService
@@ -44,7 +44,7 @@ class Hub:
     services: Services
 
     def create_token(self, caller: Principal, ttl_s: int = 86_400) -> Principal:
-        order = TokenOrder(name="made", role=caller.role, node=caller.node, ttl_s=ttl_s)
+        order = TokenCreateRequest(name="made", role=caller.role, node=caller.node, ttl_s=ttl_s)
         return self.authenticate(self.services[TokenService].create(caller, order).secret)
 
     def authenticate(self, secret: str) -> Principal:
@@ -53,30 +53,32 @@ class Hub:
         return holder
 
     def load_session(self, cookie: str) -> Principal:
-        holder = self.services[SessionService].holder_of(cookie)
+        holder = self.services[SessionService].authenticate(cookie)
         assert holder is not None
         return holder
 
     def add_passkey(self, session: Principal) -> int:
         """Store a passkey as ``PasskeyService.add`` does; the browser tests cover the WebAuthn ceremony."""
-        assert session.person is not None
+        assert session.user is not None
         with self.rig.database.write() as unit:
             issuers = collect_issuers(unit, session, self.rig.clock.unix_s)
             credential = f"{session.session}/{unit.count(PasskeyRecord)}".encode()
-            unit.add(passkey := PasskeyRecord(session.person, "key", credential, b"", 0, 0, issuers=issuers))
+            unit.add(passkey := PasskeyRecord(session.user, "key", credential, b"", 0, 0, issuers=issuers))
         return passkey.id
 
     def sign_in(self, passkey: int) -> Principal:
         with self.rig.database.read() as unit:
-            person = unit.get_one(PersonRecord, unit.get_one(PasskeyRecord, passkey).person)
-        holder = replace(person.holder("passkey", self.rig.clock.unix_s + SESSION_S), passkey=passkey)
+            user = unit.get_one(UserRecord, unit.get_one(PasskeyRecord, passkey).user)
+        holder = replace(user.holder("passkey", self.rig.clock.unix_s + SESSION_S), passkey=passkey)
         return self.load_session(self.services[SessionService].open(holder))
 
     def onboard(self, caller: Principal, name: str, node: str | None = None) -> Principal:
-        """Add a person, who follows the link, registers a passkey and signs in with it."""
-        people = self.services[PeopleService]
-        person = people.add(caller, PersonOrder(name=name, role="operator" if node else "admin", node=node))
-        ticket = people.link(caller, person.person).url.partition("=")[2]
+        """Add a user, who follows the link, registers a passkey and signs in with it."""
+        users = self.services[UserService]
+        user = users.add(
+            caller, UserCreateRequest(name=name, role="operator" if node else "admin", node=node)
+        )
+        ticket = users.create_link(caller, user.user).url.partition("=")[2]
         return self.sign_in(
             self.add_passkey(self.load_session(self.services[SessionService].redeem_ticket(ticket)))
         )
@@ -85,11 +87,11 @@ class Hub:
         """Create one credential of each kind from ``caller``, several generations deep."""
         child = self.create_token(caller)
         grandchild = self.create_token(child)
-        person = self.onboard(grandchild, "Derived")
-        last = self.create_token(person)
+        user = self.onboard(grandchild, "Derived")
+        last = self.create_token(user)
         self.services[WebhookService].subscribe(last, "https://receiver.test/in", ())
         self.services[EnrolmentService].invite(last, "newcomer", 9, 3600)
-        return [child, grandchild, person, last]
+        return [child, grandchild, user, last]
 
     def count_valid(self, *principals: Principal) -> int:
         return len(self.services[TokenService].filter_valid(principals))
@@ -104,7 +106,7 @@ class Hub:
 
 @pytest.fixture
 def hub(tmp_path: Path, databases: Databases) -> Iterator[Hub]:
-    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookOutlet(ReceiversDouble(), WebhookKey(b"key")))
+    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookConfig(ReceiversDouble(), WebhookKey(b"key")))
     yield Hub(rig, rig.app.state.services)
     rig.close()
 
@@ -118,13 +120,13 @@ def test_revoking_a_token_revokes_everything_derived_from_it(hub: Hub) -> None:
     assert hub.count_valid(unrelated) == 1
 
 
-@pytest.mark.parametrize("revoked", ["person", "passkey", "session"])
+@pytest.mark.parametrize("revoked", ["user", "passkey", "session"])
 def test_revoking_a_persons_credential_revokes_everything_derived_from_it(hub: Hub, revoked: str) -> None:
     ada = hub.onboard(ADMIN, "Ada")
     derived = hub.derive_all(ada)
     path = {
-        "person": f"/v1/people/{ada.person}",
-        "passkey": f"/v1/people/{ada.person}/passkeys/{ada.passkey}",
+        "user": f"/v1/users/{ada.user}",
+        "passkey": f"/v1/users/{ada.user}/passkeys/{ada.passkey}",
         "session": f"/v1/sessions/{ada.session}",
     }[revoked]
     assert hub.rig.admin.delete(path).status_code == 204
@@ -158,10 +160,10 @@ def test_who_rotates_another_token_does_not_keep_access_through_it(hub: Hub) -> 
     ben = hub.onboard(ADMIN, "Ben")
     ada, bens = hub.onboard(ben, "Ada"), hub.create_token(ben)
     assert bens.token is not None
-    assert ada.person is not None
+    assert ada.user is not None
     taken = hub.authenticate(hub.services[TokenService].rotate(ada, bens.token).secret)
     made = hub.create_token(ada)
-    hub.services[PeopleService].remove(ben, ada.person)
+    hub.services[UserService].remove(ben, ada.user)
     assert (hub.count_valid(taken, made), hub.count_valid(ben)) == (0, 1)
 
 
@@ -187,47 +189,47 @@ def test_no_part_of_the_hub_starts_on_half_a_restore(tmp_path: Path, command: st
 def test_an_admin_who_removes_their_inviter_keeps_only_their_own_passkey(hub: Hub) -> None:
     ada = hub.onboard(ADMIN, "Ada")
     ben, other = hub.onboard(ada, "Ben"), hub.onboard(ada, "Other")
-    assert ada.person is not None
-    hub.services[PeopleService].remove(ben, ada.person)
+    assert ada.user is not None
+    hub.services[UserService].remove(ben, ada.user)
     assert (hub.count_valid(other), hub.count_rows()[0]) == (0, 1)
     assert hub.count_valid(ben, hub.create_token(ben)) == 2
 
 
 def test_a_person_replaces_their_passkey(hub: Hub) -> None:
     ada = hub.onboard(ADMIN, "Ada")
-    assert ada.person is not None
+    assert ada.user is not None
     assert ada.passkey is not None
     hub.add_passkey(hub.sign_in(ada.passkey))  # Added by somebody else who had the old one.
     new = hub.add_passkey(ada)
-    hub.services[PeopleService].remove_passkey(ada, ada.person, ada.passkey)
-    assert [each.passkey for each in hub.services[PeopleService].get(ada.person).passkeys] == [new]
+    hub.services[UserService].remove_passkey(ada, ada.user, ada.passkey)
+    assert [each.passkey for each in hub.services[UserService].get(ada.user).passkeys] == [new]
     assert hub.count_valid(ada, hub.sign_in(new)) == 2
 
 
 def test_a_request_in_flight_leaves_no_credential_behind(hub: Hub) -> None:
     ada = hub.onboard(ADMIN, "Ada")
-    ben = hub.services[PeopleService].add(ADMIN, PersonOrder(name="Ben", role="admin")).person
-    hub.rig.admin.delete(f"/v1/people/{ada.person}")
+    ben = hub.services[UserService].add(ADMIN, UserCreateRequest(name="Ben", role="admin")).user
+    hub.rig.admin.delete(f"/v1/users/{ada.user}")
     for late in (
         lambda: hub.create_token(ada),
-        lambda: hub.services[PeopleService].link(ada, ben),
+        lambda: hub.services[UserService].create_link(ada, ben),
         lambda: hub.services[SessionService].open(replace(ada, session=None)),
         lambda: hub.services[WebhookService].subscribe(ada, "https://receiver.test/in", ()),
         lambda: hub.services[EnrolmentService].invite(ada, "newcomer", 9, 3600),
     ):
-        with pytest.raises(Unauthenticated):
+        with pytest.raises(UnauthenticatedError):
             late()
 
 
 def test_a_new_role_from_the_identity_provider_revokes_what_the_old_one_created(hub: Hub) -> None:
-    people, person = hub.services[PeopleService], Person("7", "Ada", frozenset())
+    users, user = hub.services[UserService], OidcIdentity("7", "Ada", frozenset())
     ada = hub.load_session(
-        hub.services[SessionService].open(people.came_by_provider(person, RoleGrant("admin")))
+        hub.services[SessionService].open(users.record_sso_sign_in(user, RoleGrant("admin")))
     )
     token = hub.create_token(ada)
-    people.came_by_provider(person, RoleGrant("admin"))
+    users.record_sso_sign_in(user, RoleGrant("admin"))
     assert hub.count_valid(ada, token) == 2
-    people.came_by_provider(person, RoleGrant("auditor"))
+    users.record_sso_sign_in(user, RoleGrant("auditor"))
     assert hub.count_valid(ada, token) == 0
 
 
@@ -252,13 +254,13 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
         redeem(rig, asked.nonce, asked.sign(KEY))[1],
         rig.anonymous.post("/v1/sign-in/challenges", json={"node": NODE}).json(),
         rig.admin.post("/v1/tokens", json={"name": "again", "role": "operator", "node": NODE}).json(),
-        rig.admin.post(f"/v1/people/{held[-1].person}/links").json(),
+        rig.admin.post(f"/v1/users/{held[-1].user}/links").json(),
     ]
     assert {each["code"] for each in refusals} == {"node_dismissed"}
-    by_provider = hub.services[PeopleService].came_by_provider(
-        Person("7", "Otto", frozenset()), RoleGrant("operator", NODE)
+    by_provider = hub.services[UserService].record_sso_sign_in(
+        OidcIdentity("7", "Otto", frozenset()), RoleGrant("operator", NODE)
     )
-    with pytest.raises(NotAllowed):
+    with pytest.raises(NotAllowedError):
         hub.services[SessionService].open(by_provider)
     assert rig.operator(OTHER).get("/v1/nodes").status_code == 200
 

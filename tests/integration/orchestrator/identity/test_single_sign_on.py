@@ -22,13 +22,13 @@ from joserfc.jwk import RSAKey
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import OrchestratorError, Unauthenticated, Unavailable
+from orchestrator.common.errors import OrchestratorError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import COOKIE
 from orchestrator.dashboard.provider_sign_in import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.sessions import SessionService
-from orchestrator.identity.single_sign_on import Attempt, Person, RoleGrant, RoleMap
-from orchestrator.identity.users import PeopleService
+from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity, RoleGrant, RoleMap
+from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from tests.oidc.provider import CLIENT_SECRET, NODE, ROLES, provider_at, running_provider
 from tests.support.databases import Databases, new_database, open_test_database
@@ -81,7 +81,7 @@ def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
 
 
 def sign_in_at_provider(url: str, name: str) -> str:
-    """A person at the provider's own pages; the address that the provider sends the browser back to."""
+    """A user at the provider's own pages; the address that the provider sends the browser back to."""
     with httpx.Client(timeout=30) as browser:
         answer = browser.get(url)
         for _ in range(12):
@@ -120,7 +120,7 @@ def test_an_admin_signs_in_and_out(hub: Hub) -> None:
 
 def test_an_operator_is_bound_to_its_node(hub: Hub) -> None:
     assert come_back(hub, sign_in_at_provider(hub.begin(), "olga")).status_code == 200
-    session = hub.browser.app.state.services[SessionService].holder_of(hub.browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = hub.browser.app.state.services[SessionService].authenticate(hub.browser.cookies[COOKIE])  # type: ignore[attr-defined]
     assert (session.role, session.node) == ("operator", NODE)
 
 
@@ -133,12 +133,12 @@ def test_somebody_without_a_group_gets_no_role(hub: Hub) -> None:
 
 def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None:
     services = hub.browser.app.state.services  # type: ignore[attr-defined]
-    earlier = services[PeopleService].came_by_provider(
-        Person("carl", "carl", frozenset()), RoleGrant("admin")
+    earlier = services[UserService].record_sso_sign_in(
+        OidcIdentity("carl", "carl", frozenset()), RoleGrant("admin")
     )
     cookie = services[SessionService].open(earlier)
     assert come_back(hub, sign_in_at_provider(hub.begin(), "carl")).status_code == 401
-    assert services[SessionService].holder_of(cookie) is None
+    assert services[SessionService].authenticate(cookie) is None
 
 
 def test_the_browser_is_sent_with_pkce_state_and_nonce(hub: Hub, issuer: str) -> None:
@@ -147,7 +147,7 @@ def test_the_browser_is_sent_with_pkce_state_and_nonce(hub: Hub, issuer: str) ->
     assert url.startswith(f"{issuer}/")
     assert (query["response_type"], query["code_challenge_method"]) == ("code", "S256")
     assert query["redirect_uri"] == DONE
-    attempt = Attempt.of(hub.browser.cookies[ATTEMPT_COOKIE])
+    attempt = OidcAttempt.from_secret(hub.browser.cookies[ATTEMPT_COOKIE])
     assert (query["state"], query["nonce"]) == (attempt.state, attempt.nonce)
     assert attempt.verifier not in url
     assert hub.browser.cookies[ATTEMPT_COOKIE] not in url
@@ -267,7 +267,7 @@ def lying(change: Callable[[Liar], None]) -> Iterator[str]:
         "iss": url,
         "aud": "collegium",
         "sub": "ada",
-        "nonce": Attempt.of("mine").nonce,
+        "nonce": OidcAttempt.from_secret("mine").nonce,
         "iat": now_unix_s,
         "exp": now_unix_s + 60,
         "groups": ["consortium-admins"],
@@ -291,7 +291,7 @@ def lying(change: Callable[[Liar], None]) -> Iterator[str]:
 
 
 def finish(url: str) -> Any:
-    return provider_at(url).finish(Attempt.of("mine"), DONE, "code", None)
+    return provider_at(url).finish(OidcAttempt.from_secret("mine"), DONE, "code", None)
 
 
 def other_key(liar: Liar) -> None:
@@ -308,25 +308,25 @@ def without(name: str) -> Callable[[Liar], None]:
 
 def test_the_double_is_believed_when_it_does_not_lie() -> None:
     with lying(lambda liar: None) as url:
-        person = finish(url)
-        assert (person.subject, person.values) == ("ada", {"consortium-admins"})
+        user = finish(url)
+        assert (user.subject, user.values) == ("ada", {"consortium-admins"})
 
 
 @pytest.mark.parametrize(
     ("lie", "error"),
     [
-        (set_claim("iss", "http://evil.test"), Unauthenticated),
-        (set_claim("aud", "another"), Unauthenticated),
-        (set_claim("aud", ["collegium", "another"]), Unauthenticated),
-        (set_claim("nonce", "of another attempt"), Unauthenticated),
-        (set_claim("exp", 1_000_000_000), Unauthenticated),
-        (without("exp"), Unauthenticated),
-        (without("nonce"), Unauthenticated),
-        (without("sub"), Unauthenticated),
-        (other_key, Unauthenticated),
-        (lambda liar: setattr(liar, "redirects", True), Unavailable),
-        (lambda liar: liar.discovery.update(issuer="http://evil.test"), Unavailable),
-        (lambda liar: liar.discovery.pop("jwks_uri") and None, Unavailable),
+        (set_claim("iss", "http://evil.test"), UnauthenticatedError),
+        (set_claim("aud", "another"), UnauthenticatedError),
+        (set_claim("aud", ["collegium", "another"]), UnauthenticatedError),
+        (set_claim("nonce", "of another attempt"), UnauthenticatedError),
+        (set_claim("exp", 1_000_000_000), UnauthenticatedError),
+        (without("exp"), UnauthenticatedError),
+        (without("nonce"), UnauthenticatedError),
+        (without("sub"), UnauthenticatedError),
+        (other_key, UnauthenticatedError),
+        (lambda liar: setattr(liar, "redirects", True), UnavailableError),
+        (lambda liar: liar.discovery.update(issuer="http://evil.test"), UnavailableError),
+        (lambda liar: liar.discovery.pop("jwks_uri") and None, UnavailableError),
     ],
 )
 def test_a_lie_is_not_believed(lie: Callable[[Liar], None], error: type[OrchestratorError]) -> None:
@@ -335,15 +335,15 @@ def test_a_lie_is_not_believed(lie: Callable[[Liar], None], error: type[Orchestr
 
 
 def test_another_issuer_in_the_answer_is_refused() -> None:
-    with lying(lambda liar: None) as url, pytest.raises(Unauthenticated):
-        provider_at(url).finish(Attempt.of("mine"), DONE, "code", "http://evil.test")
+    with lying(lambda liar: None) as url, pytest.raises(UnauthenticatedError):
+        provider_at(url).finish(OidcAttempt.from_secret("mine"), DONE, "code", "http://evil.test")
 
 
 def test_plain_http_is_refused_in_production() -> None:
     with lying(lambda liar: None) as url:
         strict = OidcProvider(url, "collegium", CLIENT_SECRET, "groups")
-        with pytest.raises(Unavailable, match="https"):
-            strict.begin(Attempt.of("mine"), DONE)
+        with pytest.raises(UnavailableError, match="https"):
+            strict.begin(OidcAttempt.from_secret("mine"), DONE)
 
 
 def test_the_clients_secret_does_not_show() -> None:

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
-from orchestrator.common.errors import Unauthenticated
-from orchestrator.identity.tokens import DEFAULT_LIFETIME_S, LONGEST_LIFETIME_S, TokenOrder, TokenService
+from orchestrator.common.errors import UnauthenticatedError
+from orchestrator.identity.tokens import DEFAULT_LIFETIME_S, MAX_LIFETIME_S, TokenCreateRequest, TokenService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig, new_database
 from tests.support.orchestrator_rig import NETWORKS
@@ -81,11 +81,11 @@ def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> 
         tokens.revoke(caller, caller.token)
     listed = rig.get("/v1/tokens")["items"]
     for late in (
-        lambda: tokens.create(caller, TokenOrder(name="a way back", role="admin")),
+        lambda: tokens.create(caller, TokenCreateRequest(name="a way back", role="admin")),
         lambda: tokens.rotate(caller, 1),
         lambda: tokens.revoke(caller, 1),
     ):
-        with pytest.raises(Unauthenticated):
+        with pytest.raises(UnauthenticatedError):
             late()
     assert rig.get("/v1/tokens")["items"] == listed
 
@@ -192,7 +192,7 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
         {"operations": []},
         {"operations": ["admit_node"]},
         {"operations": ["no_such_operation"]},
-        {"ttl_s": LONGEST_LIFETIME_S + 1},
+        {"ttl_s": MAX_LIFETIME_S + 1},
         {"ttl_s": 0},
         {"name": "<script>"},
         {"more": 1},

@@ -29,57 +29,56 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def test_a_person_comes_by_a_link_and_goes_with_their_sessions(rig: Rig) -> None:
     sessions = SessionService(rig.database, rig.clock)
-    ada = rig.post("/v1/people", {"name": "Ada", "role": "auditor"})["person"]
-    used, unused = (rig.post(f"/v1/people/{ada}/links", {})["url"].partition("=")[2] for _ in range(2))
-    holder = sessions.holder_of(cookie := sessions.redeem_ticket(used))
+    ada = rig.post("/v1/users", {"name": "Ada", "role": "auditor"})["user"]
+    used, unused = (rig.post(f"/v1/users/{ada}/links", {})["url"].partition("=")[2] for _ in range(2))
+    holder = sessions.authenticate(cookie := sessions.redeem_ticket(used))
     assert holder is not None
-    assert (holder.name, holder.role, holder.person) == ("Ada (link)", "auditor", ada)
-    assert rig.admin.delete(f"/v1/people/{ada}").status_code == 204
-    assert sessions.holder_of(cookie) is None
+    assert (holder.name, holder.role, holder.user) == ("Ada (link)", "auditor", ada)
+    assert rig.admin.delete(f"/v1/users/{ada}").status_code == 204
+    assert sessions.authenticate(cookie) is None
     assert rig.anonymous.get(f"/login?ticket={unused}").status_code == 401
 
 
 def test_a_link_ends_with_the_token_that_made_it(rig: Rig) -> None:
-    rig.post("/v1/people", {"name": "Ada", "role": "admin"})
+    rig.post("/v1/users", {"name": "Ada", "role": "admin"})
     stolen = rig.post("/v1/tokens", {"name": "stolen", "role": "admin"})
-    url = rig.post("/v1/people/1/links", {}, {"Authorization": f"Bearer {stolen['secret']}"})["url"]
+    url = rig.post("/v1/users/1/links", {}, {"Authorization": f"Bearer {stolen['secret']}"})["url"]
     rig.admin.delete(f"/v1/tokens/{stolen['token']}")
     assert rig.anonymous.get(url).status_code == 401
 
 
 def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
     sessions = SessionService(rig.database, rig.clock)
-    rig.post("/v1/people", {"name": "Ada", "role": "auditor"})
-    cookie = sessions.redeem_ticket(rig.post("/v1/people/1/links", {})["url"].partition("=")[2])
+    rig.post("/v1/users", {"name": "Ada", "role": "auditor"})
+    cookie = sessions.redeem_ticket(rig.post("/v1/users/1/links", {})["url"].partition("=")[2])
     with rig.database.write() as unit:
         unit.add(PasskeyRecord(1, "lost", b"id", b"key", 0, 0))
-    assert rig.auditor.delete("/v1/people/1/passkeys/1").status_code == 404
-    assert sessions.holder_of(cookie) is not None
-    assert rig.admin.delete("/v1/people/1/passkeys/1").status_code == 204
-    assert sessions.holder_of(cookie) is None
+    assert rig.auditor.delete("/v1/users/1/passkeys/1").status_code == 404
+    assert sessions.authenticate(cookie) is not None
+    assert rig.admin.delete("/v1/users/1/passkeys/1").status_code == 204
+    assert sessions.authenticate(cookie) is None
 
 
 def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(users, "MAX_PEOPLE", 2)
+    monkeypatch.setattr(users, "MAX_USERS", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
     bodies += [("b", "coordinator", None), ("\u0430", "auditor", None)]
     bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]
     answers = [
-        rig.admin.post("/v1/people", json=dict(zip(("name", "role", "node"), each, strict=True)))
+        rig.admin.post("/v1/users", json=dict(zip(("name", "role", "node"), each, strict=True)))
         for each in bodies
     ]
     assert [each.status_code for each in answers] == [201, 409, 422, 404, 422, 422, 201, 409]
 
 
 def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
-    rig.post("/v1/people", {"name": "Ada", "role": "admin"})
-    order = {"name": "narrow", "role": "admin", "operations": ["add_person", "create_person_link"]}
+    rig.post("/v1/users", {"name": "Ada", "role": "admin"})
+    order = {"name": "narrow", "role": "admin", "operations": ["create_user", "create_user_link"]}
     headers = {"Authorization": f"Bearer {rig.post('/v1/tokens', order)['secret']}"}
     assert (
-        rig.admin.post("/v1/people", json={"name": "Eve", "role": "admin"}, headers=headers).status_code
-        == 403
+        rig.admin.post("/v1/users", json={"name": "Eve", "role": "admin"}, headers=headers).status_code == 403
     )
-    assert rig.admin.post("/v1/people/1/links", headers=headers).status_code == 403
+    assert rig.admin.post("/v1/users/1/links", headers=headers).status_code == 403
 
 
 def test_a_network_has_one_remark_of_a_kind_and_reads_only_its_own(rig: Rig) -> None:
@@ -124,7 +123,7 @@ def test_any_order_is_drafted_once(rig: Rig) -> None:
 def test_the_log_is_read_backwards_in_windows(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit, "MAX_SEARCHED", 3)
     for number in range(7):
-        rig.post("/v1/people" if number % 3 == 0 else "/v1/tokens", {"name": f"n{number}", "role": "auditor"})
+        rig.post("/v1/users" if number % 3 == 0 else "/v1/tokens", {"name": f"n{number}", "role": "auditor"})
     numbers, cursor = [], ""
     while cursor is not None:
         page = rig.get("/v1/audit?first=newest&text=PERSON" + (cursor and f"&cursor={cursor}"))
@@ -135,7 +134,7 @@ def test_the_log_is_read_backwards_in_windows(rig: Rig, monkeypatch: pytest.Monk
 @pytest.mark.parametrize(("last", "fault"), [(2, ("changed", 1)), (9, ("missing", 4))])
 def test_the_self_check_holds_the_rows_against_the_roots(rig: Rig, last: int, fault: tuple[str, int]) -> None:
     for name in "ab":
-        rig.post("/v1/people", {"name": name, "role": "auditor"})
+        rig.post("/v1/users", {"name": name, "role": "auditor"})
     rig.post("/v1/audit/checks", {})
     with rig.database.write() as unit:
         unit.add(AuditEpoch(1, last, "0x" + "ab" * 32, 0))

@@ -18,7 +18,7 @@ from contracts.api.ledger import IntentStatus
 from deploy.demo.ports import free_ports
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RequestRound
-from orchestrator.common.correlation import begin, correlation_id
+from orchestrator.common.correlation import correlation_id, set_correlation_id
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.monitoring import request_metrics
@@ -52,7 +52,7 @@ class Heard(logging.Handler):
 def test_strangers_cannot_fill_the_log(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(request_metrics, "MAX_STRANGERS_LINES", 3)
+    monkeypatch.setattr(request_metrics, "MAX_ANONYMOUS_LOG_LINES", 3)
     caplog.set_level(logging.INFO, request_metrics.__name__)
     # Other loggers, the test client's among them, have whatever level earlier tests left.
     monkeypatch.setattr(caplog.handler, "filters", [logging.Filter(request_metrics.__name__)])
@@ -63,12 +63,12 @@ def test_strangers_cannot_fill_the_log(
     assert len(caplog.records) == 4, "whoever has a token has lines"
     monkeypatch.setattr(request_metrics, "monotonic", lambda: float("inf"))
     rig.anonymous.get("/v1/nodes")
-    assert caplog.records[-1].__dict__["without_a_line"] == 7
+    assert caplog.records[-1].__dict__["suppressed_lines"] == 7
     assert max(len(str(record.__dict__)) for record in caplog.records) < 2000
 
 
 def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig) -> None:
-    begin("of the worker itself")
+    set_correlation_id("of the worker itself")
     heard, logger = Heard(), logging.getLogger("orchestrator.chain.outbox.service")
     logger.addHandler(heard)
     logger.setLevel(logging.INFO)

@@ -21,7 +21,7 @@ from contracts.digests import sha256_digest
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.tables import EndpointHealth
-from orchestrator.common.errors import RecordsUnavailable
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.monitoring.metrics import HubCollector
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -71,14 +71,14 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def test_who_scrapes_at_the_same_time_shares_one_look(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    looks, goes_on, hub = [0], threading.Event(), HubCollector.of_records
+    looks, goes_on, hub = [0], threading.Event(), HubCollector.collect_database
 
     def slow_hub(figures: HubCollector) -> object:
         looks[0] += 1
         goes_on.wait(DEADLINE_S)
         return hub(figures)
 
-    monkeypatch.setattr(HubCollector, "of_records", slow_hub)
+    monkeypatch.setattr(HubCollector, "collect_database", slow_hub)
     metrics = rig.app.state.metrics
     with ThreadPoolExecutor(8) as threads:
         texts = [threads.submit(metrics.text) for _ in range(8)]
@@ -129,7 +129,7 @@ def test_what_is_wrong_with_the_chains_nodes_is_a_figure(rig: Rig) -> None:
     found = scrape(rig)
     for name, head, sound in (("first RPC endpoint", 100, 1), ("second RPC endpoint", 90, 0)):
         assert value(found, "collegium_rpc_endpoint_head_block", endpoint=name) == head
-        assert value(found, "collegium_rpc_endpoint_sound", endpoint=name) == sound
+        assert value(found, "collegium_rpc_endpoint_healthy", endpoint=name) == sound
     assert value(found, "collegium_chain_disputed") == 0
     with rig.database.write() as unit:
         unit.execute(delete(EndpointHealth))
@@ -195,9 +195,9 @@ def test_an_unexpected_error_is_counted(rig: Rig, monkeypatch: pytest.MonkeyPatc
 
 def test_a_database_that_is_down_is_a_figure(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def down(_: HubCollector) -> None:
-        raise RecordsUnavailable("down")
+        raise DatabaseUnavailableError("down")
 
-    monkeypatch.setattr(HubCollector, "of_records", down)
+    monkeypatch.setattr(HubCollector, "collect_database", down)
     found = scrape(rig)
     assert value(found, "collegium_database_up") == 0
     assert not [each for each in found if each.name == "collegium_rounds"]

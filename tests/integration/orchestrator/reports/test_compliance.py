@@ -25,7 +25,7 @@ from orchestrator.models.service import build_model_card, list_newest_models
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.processing_record import build_processing_record
-from orchestrator.web.timeouts import DeadlineMiddleware
+from orchestrator.web.timeouts import TimeoutMiddleware
 from tests.integration.orchestrator.database.test_query_counts import repeat_first_round
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
@@ -85,7 +85,7 @@ def test_an_export_may_outlast_the_deadline_of_a_request(media_type: str) -> Non
     async def stream(scope: Any, receive: Any, send: Any) -> None:
         await StreamingResponse(pieces(), media_type=media_type).stream_response(send)
 
-    hurried = TestClient(DeadlineMiddleware(stream, "/none", request_deadline_s=0))
+    hurried = TestClient(TimeoutMiddleware(stream, "/none", request_timeout_s=0))
     assert (hurried.get("/").content == b"whole") == (media_type != "text/plain")
 
 

@@ -20,10 +20,10 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import MAX_CONCURRENT_CHECKS, SignatureService
 from orchestrator.chain.signers import RpcContractSigners
-from orchestrator.common.errors import TooManyRequests, Unavailable
+from orchestrator.common.errors import TooManyRequestsError, UnavailableError
 from orchestrator.governance.enrolment.service import invite_digest
 from orchestrator.options import AppOptions
-from orchestrator.web.access.throttle import STRANGERS_ADDRESSES, Limits, Throttle
+from orchestrator.web.access.throttle import ANONYMOUS_SHARES, Limits, Throttle
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.evm import YES_WALLET
 from tests.chain.wallets import HOSTILE, Answer, deploy_wallet
@@ -137,10 +137,10 @@ class Nested:
 
 def test_few_questions_wait_at_a_time() -> None:
     nested = Nested()
-    with pytest.raises(Unavailable, match="too many"):
+    with pytest.raises(UnavailableError, match="too many"):
         nested.service.run_verified(doubted)
     assert nested.depth == MAX_CONCURRENT_CHECKS
-    with pytest.raises(Unavailable):
+    with pytest.raises(UnavailableError):
         nested.service.run_verified(doubted)
     assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the places are free again"
 
@@ -160,13 +160,13 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
 
 def test_strangers_at_one_address_leave_others_their_questions() -> None:
     throttle = Throttle(Limits(contract_signatures="100/hour"))
-    for _ in range(100 // STRANGERS_ADDRESSES):
-        throttle.contract_signature("a node there", strangers_address="there")
+    for _ in range(100 // ANONYMOUS_SHARES):
+        throttle.check_contract_signature("a node there", anonymous_address="there")
     for node in ("a node there", "another node there"):
-        with pytest.raises(TooManyRequests):
-            throttle.contract_signature(node, strangers_address="there")
-    throttle.contract_signature("a node elsewhere", strangers_address="elsewhere")
-    throttle.contract_signature("a node there")
+        with pytest.raises(TooManyRequestsError):
+            throttle.check_contract_signature(node, anonymous_address="there")
+    throttle.check_contract_signature("a node elsewhere", anonymous_address="elsewhere")
+    throttle.check_contract_signature("a node there")
 
 
 # --- over REST

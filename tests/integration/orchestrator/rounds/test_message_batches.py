@@ -15,9 +15,9 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RelayCommit
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import BadSignature, Conflict, NotAllowed
+from orchestrator.common.errors import BadSignatureError, ConflictError, NotAllowedError
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.access.audit_context import Attempt, Deed, attempting
+from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS
@@ -59,8 +59,10 @@ class Crowd:
         return futures
 
     def _send(self, place: int, call: RelayCommit) -> Intent:
-        attempt = Attempt(lambda: Deed("commit", f"request-{place}"), f"person {place}", "coordinator")
-        with attempting(attempt):
+        attempt = AuditContext(
+            lambda: AuditAction("commit", f"request-{place}"), f"person {place}", "coordinator"
+        )
+        with audit_as(attempt):
             return self.service.relay(1, 1, call)
 
 
@@ -107,9 +109,9 @@ def test_what_is_wrong_with_one_is_told_to_its_sender_only(rig: Rig, crowd: Crow
     stranger = third.message.model_copy(update={"node": "0x" + "0" * 39 + "1"})
     undrawn = RelayCommit(stranger, outsider.signed(stranger, DOMAIN)["signature"])
     futures = crowd.send([first, forged, undrawn, fourth])
-    with pytest.raises(BadSignature):
+    with pytest.raises(BadSignatureError):
         futures[1].result()
-    with pytest.raises(NotAllowed, match="not drawn"):
+    with pytest.raises(NotAllowedError, match="not drawn"):
         futures[2].result()
     assert [futures[place].result().call for place in (0, 3)] == [first, fourth]
     assert [principal for principal, _ in rows(rig)] == ["person 0", "person 3"]
@@ -126,6 +128,6 @@ def test_the_same_message_twice_is_one_intent_and_another_in_its_place_a_conflic
     intents = [futures[place].result() for place in (0, 1, 2, 4)]
     assert intents[1] == intents[2]
     assert intents[0] == intents[3]
-    with pytest.raises(Conflict):
+    with pytest.raises(ConflictError):
         futures[3].result()
     assert [principal for principal, _ in rows(rig)] == ["person 0", "person 1"]

@@ -157,7 +157,7 @@ def test_digests_that_are_not_the_sealed_ones(training: Stage) -> None:
         training.refused(
             PROPOSALS, training.proposal() | {name: training.rig.put(adapter(77.0))}, 422, "wrong_seal"
         )
-        training.refused(PROPOSALS, training.proposal(**{name: ZERO_DIGEST}), 422, "unacceptable")
+        training.refused(PROPOSALS, training.proposal(**{name: ZERO_DIGEST}), 422, "unprocessable")
 
 
 # --- the message

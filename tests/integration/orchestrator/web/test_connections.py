@@ -13,7 +13,7 @@ import pytest
 
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web import connections
-from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE_STRANGER
+from orchestrator.web.access.concurrency_limiter import MAX_PER_ADDRESS
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.connections import Connections
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
@@ -39,11 +39,13 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 def port(rig: Rig) -> Iterator[int]:
     """A hub whose times are short, and which has few connections."""
     with pytest.MonkeyPatch.context() as patch, serving(rig, Connections(MOST)) as url:
-        patch.setattr(connections, "HEAD_DEADLINE_S", 0.5)
+        patch.setattr(connections, "HEADER_TIMEOUT_S", 0.5)
         patch.setattr(connections, "IDLE_S", 0.5)
-        patch.setattr(connections, "_LOOK_EVERY_S", 0.05)
-        patch.setattr(connections, "MAX_OF_ONE_STRANGER", MAX_OF_ONE)
-        patch.setattr(connections, "MAX_OF_ONE", dict.fromkeys(connections.MAX_OF_ONE, MAX_OF_ONE))
+        patch.setattr(connections, "_SWEEP_INTERVAL_S", 0.05)
+        patch.setattr(connections, "MAX_PER_ADDRESS", MAX_OF_ONE)
+        patch.setattr(
+            connections, "MAX_PER_PRINCIPAL", dict.fromkeys(connections.MAX_PER_PRINCIPAL, MAX_OF_ONE)
+        )
         yield int(url.rpartition(":")[2])
 
 
@@ -258,7 +260,7 @@ def test_who_leaves_before_its_turn_is_not_waited_for(rig: Rig, monkeypatch: pyt
                 connection.sendall(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
                 time.sleep(0.02)
         go_on.set()
-    assert len(entered) == MAX_OF_ONE_STRANGER["request"]
+    assert len(entered) == MAX_PER_ADDRESS["request"]
 
 
 def test_a_wrong_token_is_recorded_although_its_sender_leaves(

@@ -12,7 +12,7 @@ from httpx import Response
 
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.idempotency.service import KEPT_S, RUNNING_S, IdempotencyService
+from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S, RETENTION_S, IdempotencyService
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -142,7 +142,7 @@ def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
     with monkeypatch.context() as patch:
         patch.setattr(IdempotencyService, "finish", lambda *_: None)
         assert admit(rig.admin, "k").status_code == 202
-    rig.clock.unix_s += RUNNING_S - 1
+    rig.clock.unix_s += CLAIM_TIMEOUT_S - 1
     assert code(admit(rig.admin, "k")) == (409, "request_still_running")
     rig.clock.unix_s += 1
     again = admit(rig.admin, "k")
@@ -164,7 +164,7 @@ def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.Monkey
 
 def test_a_key_is_forgotten_after_a_day(rig: Rig) -> None:
     admit(rig.admin, "k")
-    rig.clock.unix_s += KEPT_S - 1
+    rig.clock.unix_s += RETENTION_S - 1
     assert admit(rig.admin, "k").headers["idempotency-replayed"] == "true"
     rig.clock.unix_s += 1
     answer = admit(rig.admin, "k", node(1))

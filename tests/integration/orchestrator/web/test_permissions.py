@@ -101,11 +101,11 @@ def test_rows_that_must_never_change() -> None:
         assert set(permissions.ALLOWED[operation]) == {"admin", "coordinator"}
     auditors_write = {
         operation
-        for operation in permissions.operations_of("auditor")
+        for operation in permissions.list_operations("auditor")
         if not operation.startswith(("get_", "list_", "follow_", "describe", "export_", "verify_"))
     }
     assert auditors_write == {
-        "createDashboardTicket",
+        "create_ticket",
         "open_dashboard",
         "add_passkey",
         "remove_passkey",
@@ -125,14 +125,14 @@ def test_rows_that_must_never_change() -> None:
         "report_withdrawal",
     }
     for role in ROLES:
-        assert permissions.operations_of(role) - permissions.operations_of("admin") == (
+        assert permissions.list_operations(role) - permissions.list_operations("admin") == (
             of_networks_alone if role == "operator" else set()
         )
 
 
 def test_a_route_without_a_row_cannot_be_made() -> None:
     with pytest.raises(LookupError, match="no_such_operation"):
-        permissions.roles_for("no_such_operation")
+        permissions.get_allowed_roles("no_such_operation")
 
 
 def test_the_document_shows_the_table() -> None:

@@ -15,7 +15,7 @@ from fastapi.testclient import TestClient
 from orchestrator.app import create_app
 from orchestrator.artifacts import downloads
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.common.errors import TooManyRequests
+from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.database import UnitOfWork
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.tokens import TokenService
@@ -23,19 +23,19 @@ from orchestrator.options import AppOptions
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web import body_limits
 from orchestrator.web.access import throttle as throttles
-from orchestrator.web.access.addresses import network_of
+from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.concurrency_limiter import (
-    LOOKS_AT_ONCE,
-    MAX_OF_ONE,
-    MAX_OF_ONE_STRANGER,
-    Turns,
+    MAX_CREDENTIAL_LOOKUPS,
+    MAX_PER_ADDRESS,
+    MAX_PER_PRINCIPAL,
+    ConcurrencyLimiter,
 )
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.throttle import Limits, Throttle
-from orchestrator.web.body_limits import BODY_LIMIT_BYTES, STRANGERS_BODY_LIMIT_BYTES
+from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
-from orchestrator.web.timeouts import PIECE_BYTES, DeadlineMiddleware
+from orchestrator.web.timeouts import CHUNK_BYTES, TimeoutMiddleware
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
 
@@ -103,7 +103,7 @@ def test_a_thief_that_asks_without_end_cannot_keep_its_token_from_being_ended(ri
 
 def test_a_large_body_counts_as_many_requests(rig: Rig) -> None:
     client = client_of(rig, replace(NO_LIMITS, requests="8/minute"), rig.admin)
-    body = b'"' + b"x" * (30 * throttles.BODY_OF_ONE_BYTES) + b'"'
+    body = b'"' + b"x" * (30 * throttles.BODY_BYTES_PER_REQUEST) + b'"'
     assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
     assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
     assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 429
@@ -114,8 +114,8 @@ def test_several_processes_allow_no_more_together_than_one() -> None:
     allowed = 0
     for process in [Throttle(limits) for _ in range(3)]:
         for _ in range(8):
-            with suppress(TooManyRequests):
-                process.request(Principal("a", "auditor", 0, token=1))
+            with suppress(TooManyRequestsError):
+                process.check_request(Principal("a", "auditor", 0, token=1))
                 allowed += 1
     assert allowed == 6
     with pytest.raises(ValueError, match="processes"):
@@ -125,7 +125,7 @@ def test_several_processes_allow_no_more_together_than_one() -> None:
 @pytest.mark.parametrize("limit", ["a lot", "0/minute", "3/fortnight", "-1/minute", "3 / minute", ""])
 def test_a_limit_that_cannot_be_read_is_refused(limit: str) -> None:
     with pytest.raises(SettingsError):
-        Settings(request_limit=limit).app_options()
+        Settings(rate_limit=limit).app_options()
 
 
 # --- wrong tokens
@@ -135,10 +135,10 @@ def test_a_good_token_is_never_refused_for_others_wrong_ones(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Hundreds of hospitals may share an address with somebody who shows nonsense."""
-    monkeypatch.setattr(throttles, "LONGEST_REFUSAL_S", 0.01)
-    client = client_of(rig, replace(Limits(), refusal_pause_s=0.001))
+    monkeypatch.setattr(throttles, "MAX_AUTH_FAILURE_DELAY_S", 0.01)
+    client = client_of(rig, replace(Limits(), auth_failure_interval_s=0.001))
     good = {"Authorization": rig.auditor.headers["Authorization"]}
-    for number in range(3 * throttles.PROMPT_REFUSALS):
+    for number in range(3 * throttles.AUTH_FAILURE_BURST):
         headers = {} if number % 2 else {"Authorization": f"Bearer collegium_{number}"}
         assert client.get("/v1/tasks", headers=headers).status_code == 401
     assert client.get("/v1/tasks", headers=good).status_code == 200
@@ -146,10 +146,10 @@ def test_a_good_token_is_never_refused_for_others_wrong_ones(
 
 def test_answers_to_many_wrong_tokens_come_late_but_soon_enough() -> None:
     throttle = Throttle(Limits())
-    waits_s = [throttle.refusal("192.0.2.1") for _ in range(10 * throttles.PROMPT_REFUSALS)]
-    assert set(waits_s[: throttles.PROMPT_REFUSALS]) == {0.0}
-    assert 0 < waits_s[throttles.PROMPT_REFUSALS] < waits_s[-1] == throttles.LONGEST_REFUSAL_S
-    assert throttle.refusal("192.0.2.2") == 0.0
+    waits_s = [throttle.auth_failure_delay_s("192.0.2.1") for _ in range(10 * throttles.AUTH_FAILURE_BURST)]
+    assert set(waits_s[: throttles.AUTH_FAILURE_BURST]) == {0.0}
+    assert 0 < waits_s[throttles.AUTH_FAILURE_BURST] < waits_s[-1] == throttles.MAX_AUTH_FAILURE_DELAY_S
+    assert throttle.auth_failure_delay_s("192.0.2.2") == 0.0
 
 
 def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -165,7 +165,7 @@ def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: 
     with ThreadPoolExecutor() as threads, TestClient(rig.app) as client:
         wrong = [
             threads.submit(client.get, "/v1/tasks", headers={"Authorization": "Bearer wrong"})
-            for _ in range(LOOKS_AT_ONCE - 1)
+            for _ in range(MAX_CREDENTIAL_LOOKUPS - 1)
         ]
         assert rig.auditor.get("/v1/tasks").status_code == 200
         go_on.set()
@@ -188,7 +188,7 @@ def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: 
     ],
 )
 def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) -> None:
-    assert network_of(address) == network
+    assert normalize_address(address) == network
 
 
 def test_the_throttles_memory_is_bounded() -> None:
@@ -214,9 +214,9 @@ def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest
 
     monkeypatch.setattr("orchestrator.tasks.routes.require_task", slow)
     greedy = rig.operator(NETWORKS[0].address)
-    with ThreadPoolExecutor(3 * MAX_OF_ONE["operator"]) as threads:
-        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_OF_ONE["operator"])]
-        for _ in range(MAX_OF_ONE["operator"]):
+    with ThreadPoolExecutor(3 * MAX_PER_PRINCIPAL["operator"]) as threads:
+        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_PER_PRINCIPAL["operator"])]
+        for _ in range(MAX_PER_PRINCIPAL["operator"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.operator(NETWORKS[1].address).get("/v1/nodes").status_code == 200
         assert not at_work.acquire(blocking=False), "the others wait for their turn"
@@ -237,7 +237,7 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
     body = {"node": NETWORKS[0].address}
     with ThreadPoolExecutor(21) as threads:
         asked = [threads.submit(rig.anonymous.post, "/v1/sign-in/challenges", json=body) for _ in range(20)]
-        for _ in range(MAX_OF_ONE_STRANGER["request"]):
+        for _ in range(MAX_PER_ADDRESS["request"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.auditor.get("/v1/nodes").status_code == 200
         other = TestClient(rig.app, client=("192.0.2.7", 1))
@@ -251,13 +251,13 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
 def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
     served = list[str]()
 
-    async def work(turns: Turns, name: str) -> None:
-        async with turns.of(name, 1):
+    async def work(turns: ConcurrencyLimiter, name: str) -> None:
+        async with turns.slot(name, 1):
             served.append(name)
             await asyncio.sleep(0)
 
     async def all_at_once() -> None:
-        turns = Turns(1)
+        turns = ConcurrencyLimiter(1)
         async with asyncio.TaskGroup() as tasks:
             for name in ("first", *("greedy",) * 4, "modest", "shy"):
                 tasks.create_task(work(turns, name))
@@ -268,16 +268,16 @@ def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
 
 def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
     async def story() -> None:
-        turns = Turns(1)
-        async with turns.of("a", 1):
-            waiting = [asyncio.create_task(turns.of(name, 1).__aenter__()) for name in ("b", "c", "c")]
+        turns = ConcurrencyLimiter(1)
+        async with turns.slot("a", 1):
+            waiting = [asyncio.create_task(turns.slot(name, 1).__aenter__()) for name in ("b", "c", "c")]
             await asyncio.sleep(0)
             waiting[0].cancel()
             waiting[2].cancel()
         # One was let in at the moment at which it gives up.
         waiting[1].cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        async with asyncio.timeout(DEADLINE_S), turns.of("d", 1):
+        async with asyncio.timeout(DEADLINE_S), turns.slot("d", 1):
             pass
 
     asyncio.run(story())
@@ -287,7 +287,7 @@ def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
 
 
 def test_strangers_send_little(rig: Rig) -> None:
-    body = b" " * STRANGERS_BODY_LIMIT_BYTES + b"{}"
+    body = b" " * ANONYMOUS_BODY_LIMIT_BYTES + b"{}"
     for path in ("/v1/sign-in/challenges", "/v1/sign-in/tokens", "/v1/enrolments"):
         answer = rig.anonymous.post(path, content=body, headers=JSON)
         assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
@@ -306,7 +306,7 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
 
 @pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
 def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
-    monkeypatch.setattr(body_limits, "BODY_DEADLINE_S", 0.01)
+    monkeypatch.setattr(body_limits, "BODY_TIMEOUT_S", 0.01)
     first = [{"type": "http.request", "body": b"{", "more_body": True}]
 
     async def trickle() -> Any:
@@ -412,10 +412,10 @@ def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
         raise AssertionError
 
     scope = {"type": "http", "path": "/static/echarts.js"}
-    asyncio.run(DeadlineMiddleware(answer, streamed_prefix="/v1/artifacts")(scope, receive, send))
+    asyncio.run(TimeoutMiddleware(answer, streamed_prefix="/v1/artifacts")(scope, receive, send))
     bodies = sent[1:]
     assert b"".join(each["body"] for each in bodies) == whole
-    assert max(len(each["body"]) for each in bodies) <= PIECE_BYTES
+    assert max(len(each["body"]) for each in bodies) <= CHUNK_BYTES
     assert [each.get("more_body", False) for each in bodies] == [True] * (len(bodies) - 1) + [False]
 
 

@@ -17,7 +17,7 @@ import pytest
 from fastapi import FastAPI
 
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.common.errors import NotFound
+from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 from orchestrator.events import feed
 from orchestrator.events.feed import EventFeed
@@ -25,15 +25,15 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.concurrency_limiter import MAX_OF_ONE
-from orchestrator.web.idempotency.service import RUNNING_S
-from orchestrator.web.timeouts import DeadlineMiddleware
+from orchestrator.web.access.concurrency_limiter import MAX_PER_PRINCIPAL
+from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
+from orchestrator.web.timeouts import TimeoutMiddleware
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
 from tests.support.orchestrator_server import serving
 
-REQUEST_DEADLINE_S = 1.0
-IDLE_DEADLINE_S = 1.0
+REQUEST_TIMEOUT_S = 1.0
+IDLE_TIMEOUT_S = 1.0
 DEADLINE_S = 60.0
 ARTIFACT_BYTES = 64 << 20
 """More than the buffers of two sockets hold."""
@@ -41,10 +41,10 @@ ARTIFACT_BYTES = 64 << 20
 
 def shorten(app: FastAPI) -> None:
     for middleware in app.user_middleware:
-        if middleware.cls is DeadlineMiddleware:
+        if middleware.cls is TimeoutMiddleware:
             middleware.kwargs |= {
-                "request_deadline_s": REQUEST_DEADLINE_S,
-                "idle_deadline_s": IDLE_DEADLINE_S,
+                "request_timeout_s": REQUEST_TIMEOUT_S,
+                "idle_timeout_s": IDLE_TIMEOUT_S,
             }
 
 
@@ -131,11 +131,11 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
     def hanging(_: UnitOfWork, node: str) -> Any:
         at_work.append(node)
         assert go_on.wait(DEADLINE_S)
-        raise NotFound(node)
+        raise NotFoundError(node)
 
     monkeypatch.setattr("orchestrator.governance.members.routes.require_node", hanging)
     node = NETWORKS[0].address
-    headers, most = rig.operator(node).headers, MAX_OF_ONE["operator"]
+    headers, most = rig.operator(node).headers, MAX_PER_PRINCIPAL["operator"]
 
     def ask(_: int) -> int:
         return httpx.get(f"{url}/v1/nodes/{node}", headers=headers, timeout=DEADLINE_S).status_code
@@ -152,7 +152,7 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
 def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    go_on, errors = threading.Event(), {1: NotFound("a refusal"), 2: ZeroDivisionError("an error")}
+    go_on, errors = threading.Event(), {1: NotFoundError("a refusal"), 2: ZeroDivisionError("an error")}
 
     def failing(_: UnitOfWork, task: int) -> Any:
         assert go_on.wait(DEADLINE_S)
@@ -212,10 +212,10 @@ def test_a_secret_that_was_made_late_is_not_made_twice(
     with httpx.Client(base_url=url, headers=headers, timeout=DEADLINE_S) as client:
         assert client.post("/v1/tokens", json=body).status_code == 503
         go_on.set()
-        eventually(lambda: client.post("/v1/tokens", json=body).json()["code"] == "answer_not_kept")
-    rig.clock.unix_s += RUNNING_S
+        eventually(lambda: client.post("/v1/tokens", json=body).json()["code"] == "response_not_stored")
+    rig.clock.unix_s += CLAIM_TIMEOUT_S
     answer = rig.admin.post("/v1/tokens", json=body, headers=headers)
-    assert (answer.status_code, answer.json()["code"]) == (409, "answer_not_kept")
+    assert (answer.status_code, answer.json()["code"]) == (409, "response_not_stored")
     assert len(rig.get("/v1/tokens")["items"]) == before + 1
 
 
@@ -236,21 +236,21 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
         for piece in answer.iter_raw(1 << 20):
             read_bytes += len(piece)
             # Evenly spread over more than a request may take.
-            due_s = started_s + 2 * REQUEST_DEADLINE_S * read_bytes / ARTIFACT_BYTES
+            due_s = started_s + 2 * REQUEST_TIMEOUT_S * read_bytes / ARTIFACT_BYTES
             eventually(lambda due_s=due_s: time.monotonic() >= due_s)  # type: ignore[misc]
     assert read_bytes == ARTIFACT_BYTES
-    assert time.monotonic() - started_s > REQUEST_DEADLINE_S
+    assert time.monotonic() - started_s > REQUEST_TIMEOUT_S
 
 
 def test_a_stream_of_events_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
     with rig.database.write() as unit:
         for _ in range(4_000):
             unit[StreamRepository].append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
-    followers = rig.app.state.services[EventFeed]
+    subscribers = rig.app.state.services[EventFeed]
     with never_reading(url, rig, "/v1/events?after=0") as connection:
         # Looked at, and not taken out: it has begun.
         assert connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 200"
-        eventually(lambda: followers.followers == 0)
+        eventually(lambda: subscribers.subscribers == 0)
 
 
 def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -261,7 +261,7 @@ def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: 
         client.stream("GET", "/v1/events") as answer,
     ):
         lines = answer.iter_lines()
-        while time.monotonic() - started_s < 2 * REQUEST_DEADLINE_S:
+        while time.monotonic() - started_s < 2 * REQUEST_TIMEOUT_S:
             assert next(lines) in ("id: 0", "", ": still here")
         with rig.database.write() as unit:
             unit[StreamRepository].append(Announcement("round.training"), 0)

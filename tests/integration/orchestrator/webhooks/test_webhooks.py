@@ -17,10 +17,10 @@ from standardwebhooks import Webhook
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
-from orchestrator.common.errors import WebhookRefused
-from orchestrator.composition import WebhookOutlet
+from orchestrator.common.errors import WebhookRefusedError
+from orchestrator.composition import WebhookConfig
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.database.lease.service import LeaseLost
+from orchestrator.database.lease.service import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.addresses import Address, is_public
@@ -95,7 +95,7 @@ def receiver() -> Iterator[Receiver]:
 
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
-    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookOutlet(HttpReceivers(development=True), KEY))
+    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookConfig(HttpReceivers(development=True), KEY))
     # The standard's library compares with this machine's clock.
     rig.clock.unix_s = int(time.time())
     yield rig
@@ -316,11 +316,11 @@ def test_a_worker_without_the_lease_queues_claims_and_forgets_nothing(
     first, second = leased
     made = subscribe(rig, receiver.url)
     happen(rig, "round.final")
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLostError):
         webhooks_of(second).run_once()
     assert log_of(rig, made["id"]) == []
     webhooks_of(first)._queue_new()
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLostError):
         webhooks_of(second).run_once()
     assert log_of(rig, made["id"])[0]["attempts"] == 0
     webhooks_of(first).run_once()
@@ -514,9 +514,9 @@ HOSTILE_URLS = (
 @pytest.mark.parametrize("url", HOSTILE_URLS)
 def test_hostile_addresses_are_refused(url: str) -> None:
     receivers = HttpReceivers(development=False)
-    with pytest.raises(WebhookRefused):
+    with pytest.raises(WebhookRefusedError):
         receivers.check(url)
-    with pytest.raises(WebhookRefused):
+    with pytest.raises(WebhookRefusedError):
         receivers.post(url, b"{}", {})
 
 
@@ -535,7 +535,7 @@ def test_development_lets_in_this_machine_and_nothing_else(url: str) -> None:
     receivers = HttpReceivers(development=True)
     receivers.check("http://127.0.0.1:8000/hook")
     receivers.check("http://[::1]:8000/hook")
-    with pytest.raises(WebhookRefused):
+    with pytest.raises(WebhookRefusedError):
         receivers.check(url)
 
 
@@ -567,14 +567,14 @@ def resolving(*answers: list[Address]) -> Callable[[str, int], list[Address]]:
 
 def test_one_private_address_among_public_ones_is_enough() -> None:
     for addresses in ([PUBLIC, LOOPBACK], [LOOPBACK, PUBLIC], []):
-        with pytest.raises(WebhookRefused):
+        with pytest.raises(WebhookRefusedError):
             HttpReceivers(False, resolve=resolving(addresses)).check("https://receiver.test/")
 
 
 def test_a_name_that_changes_its_mind_gains_nothing() -> None:
     receivers = HttpReceivers(False, resolve=resolving([PUBLIC], [LOOPBACK]))
     receivers.check("https://receiver.test/")
-    with pytest.raises(WebhookRefused):
+    with pytest.raises(WebhookRefusedError):
         receivers.post("https://receiver.test/", b"{}", {})
 
 
@@ -582,7 +582,7 @@ def test_a_name_that_does_not_resolve_is_refused() -> None:
     def unknown(host: str, port: int) -> list[Address]:
         raise OSError("no such name")
 
-    with pytest.raises(WebhookRefused, match="does not resolve"):
+    with pytest.raises(WebhookRefusedError, match="does not resolve"):
         HttpReceivers(False, resolve=unknown).check("https://receiver.test/")
 
 

@@ -11,10 +11,10 @@ from contracts.protocol.events import TaskCreated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.database import SqlDatabase
 from orchestrator.database.engine import open_engine
-from orchestrator.database.lease.service import LeaseLost, WorkerLease
+from orchestrator.database.lease.service import LeaseLostError, WorkerLease
 from orchestrator.events.queries import StreamRepository
 from orchestrator.worker.projection_repair import ProjectionRepair, Replica
 from tests.support.databases import Databases, new_database, open_test_database
@@ -235,7 +235,7 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
             repairs.new().rebuild(rig.database, lease)
     assert dump(rig) == before
     rig.chain.mine()
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLostError):
         worker.run_once()
     worker.run_once()
     assert dump(rig) == before, "the dead one's lease has not run out"
@@ -262,7 +262,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
         try:
             worker.run_once()
             seen.append("idle" if dump(rig) == before else "working")
-        except LeaseLost:
+        except LeaseLostError:
             seen.append("shut out")
 
     with monkeypatch.context() as patch:
@@ -299,7 +299,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
         other.hold()
 
     monkeypatch.setattr(Replica, "follow", too_slow)
-    with pytest.raises(LeaseLost):
+    with pytest.raises(LeaseLostError):
         repairs.rebuild()
     assert dump(rig) == before
     with rig.database.read() as unit:
@@ -379,5 +379,5 @@ def test_a_projection_that_never_stands_still_is_no_verdict(
         rig.turn()
 
     monkeypatch.setattr(Replica, "follow", while_the_worker_works)
-    with pytest.raises(Conflict, match="moves on"):
+    with pytest.raises(ConflictError, match="moves on"):
         repairs.new().first_difference()

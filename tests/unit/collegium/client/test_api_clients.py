@@ -120,7 +120,7 @@ CALLS: dict[str, Callable[[Client], Any]] = {
     "delete_webhook": lambda api: api.delete_webhook(1),
     "list_deliveries": lambda api: list(api.deliveries(1)),
     "replay_delivery": lambda api: api.replay_delivery(1, 2),
-    "createDashboardTicket": lambda api: api.dashboard_ticket(),
+    "create_ticket": lambda api: api.dashboard_ticket(),
 }
 
 

@@ -11,7 +11,7 @@ from deploy.hub.settings_file import initial_settings, render_settings_file, ren
 from deploy.hub.units import render_units
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.database.engine import open_engine
-from orchestrator.settings import Settings, SettingsError, load_settings, settings_of
+from orchestrator.settings import Settings, SettingsError, build_settings, load_settings
 from tests.support.paths import REPOSITORY
 
 
@@ -75,7 +75,7 @@ def test_the_page_is_what_the_code_says() -> None:
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
     values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
-    for file, text in render_units(settings_of(values, DEFAULT_FILE), DEFAULT_FILE).items():
+    for file, text in render_units(build_settings(values, DEFAULT_FILE), DEFAULT_FILE).items():
         files.append(tmp_path / file.name)
         files[-1].write_bytes(text)
     verified = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True)
@@ -89,5 +89,5 @@ def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None
 
 
 def test_an_empty_text_is_nothing(config: Path) -> None:
-    settings = settings_of({"ca_file": "", "second_rpc_url": ""}, config)
+    settings = build_settings({"ca_file": "", "second_rpc_url": ""}, config)
     assert (settings.ca_file, settings.second_rpc_url) == (None, None)

@@ -15,7 +15,7 @@ from contracts.protocol.governance_actions import Admit, Pause
 from contracts.protocol.messages import Approval
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import AnchorEpoch, ChainError, ExecuteAction, RelayApproval
-from orchestrator.common.errors import Conflict
+from orchestrator.common.errors import ConflictError
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import GAS, LaneDouble
@@ -299,7 +299,7 @@ def test_a_refused_intent_may_be_asked_for_again(setting: Setting) -> None:
 def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(setting: Setting) -> None:
     first = setting.queue("pause:x", pause(1))
     assert setting.queue("pause:x", pause(1)).id == first.id
-    with pytest.raises(Conflict):
+    with pytest.raises(ConflictError):
         setting.queue("pause:x", pause(2))
 
 
@@ -335,7 +335,7 @@ def test_two_workers_at_once_do_not_double_an_effect(setting: Setting) -> None:
     first.run_once()
     for intent in seen:
         # The second worker had read the intents before the first one signed them.
-        with pytest.raises(Conflict):
+        with pytest.raises(ConflictError):
             second._start([intent])
     setting.settle(second)
     assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2
