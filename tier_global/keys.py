@@ -1,4 +1,4 @@
-"""A node's signing key: one line of 0x and 64 hex digits in a file that only its owner can read."""
+"""A node's signing key, stored as 0x-prefixed hex in a file that only its owner can read."""
 
 from pathlib import Path
 
@@ -9,9 +9,14 @@ from tier_global.errors import UnsafeKeyFileError
 
 
 class SigningKey:
-    """A private key that never shows itself in a log or a traceback.
+    """A secp256k1 private key that never appears in logs or tracebacks.
 
-    ``address`` is whom it signs for: its own account, or the contract ``wallet`` that accepts its signatures.
+    Args:
+        private_key: The key as 0x-prefixed hex.
+        wallet: A contract wallet (ERC-1271) that accepts this key's signatures, if any.
+
+    Attributes:
+        address: The wallet's address if one is given, otherwise the key's own.
     """
 
     def __init__(self, private_key: str, wallet: str | None = None) -> None:
@@ -22,15 +27,19 @@ class SigningKey:
         return f"SigningKey({self.address})"
 
     def reveal(self) -> str:
-        """The private key, for a signing call only."""
+        """Return the private key. Pass it only to signing functions."""
         return self._private_key
 
 
 def read_key(path: Path, wallet: str | None = None) -> SigningKey:
-    """The key in ``path``, which signs for a contract ``wallet`` if one is named.
+    """Load a signing key from a file.
+
+    Args:
+        path: The key file.
+        wallet: The contract wallet that the key signs for, if any.
 
     Raises:
-        UnsafeKeyFileError: missing, readable by others, not the caller's own, or not a key.
+        UnsafeKeyFileError: The file is missing, belongs to or is readable by another user, or is not a key.
     """
     try:
         return SigningKey(key_file.read_key(path), wallet)
@@ -41,10 +50,10 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
 
 
 def require_private(path: Path) -> None:
-    """Refuse a file with a secret that is missing, not the caller's own, or readable by others.
+    """Check that a secret file exists and that only the current user can read it.
 
     Raises:
-        UnsafeKeyFileError: it is so.
+        UnsafeKeyFileError: The file is missing, or belongs to or is readable by another user.
     """
     try:
         key_file.require_private(path, path.stat())
@@ -55,10 +64,10 @@ def require_private(path: Path) -> None:
 
 
 def create_key(path: Path) -> SigningKey:
-    """Make a new key in a new file with mode 0600.
+    """Generate a signing key and write it to a new file with mode 0600.
 
     Raises:
-        UnsafeKeyFileError: the file exists already.
+        UnsafeKeyFileError: The file already exists.
     """
     key = SigningKey(new_private_key())
     try:

@@ -1,1 +1,1 @@
-"""The process that follows the chain and acts, and its chores."""
+"""The hub's background worker: indexes the chain, advances rounds, sends transactions, cleans up."""

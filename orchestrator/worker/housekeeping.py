@@ -1,6 +1,6 @@
-"""Forgets what nobody needs any more, so that tables do not grow for ever.
+"""Deletes expired rows so that tables do not grow without limit.
 
-Kept for good are the audit log, what is on chain, and calls that were put there.
+The audit log, the projection and the outbox are kept forever.
 """
 
 from sqlalchemy import delete, func, select
@@ -16,13 +16,16 @@ from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.webhooks.tables import Delivery, Subscription
 
 EVENT_RETENTION_S = 90 * DAY_S
-"""Followers go on from a number within that time."""
+"""How long events are kept; a client can resume the event stream within this time."""
 INVITE_RETENTION_S = 30 * DAY_S
-"""After their end, those that let nobody in."""
+"""How long an unused invite is kept after it expires."""
 
 
 def delete_expired_rows(database: Database, clock: Clock) -> None:
-    """For the worker: remove what is too old, in one transaction."""
+    """Delete old events, runs, governance actions, invites, tokens, sessions and usage counters.
+
+    Runs in one transaction. Events that a webhook still needs are kept.
+    """
     now_unix_s = clock.now_unix_s()
     oldest_unix_s = now_unix_s - EVENT_RETENTION_S
     with database.write() as unit:

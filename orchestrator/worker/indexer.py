@@ -1,4 +1,4 @@
-"""Follows the chain: applies new events to the projection, and undoes what a reorganisation took away."""
+"""The chain indexer: applies contract events to the projection and handles reorganisations."""
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
@@ -18,17 +18,19 @@ from orchestrator.identity.revocation import revoke_node, revoke_replaced_signer
 
 _BATCH_BLOCKS = 500
 _EVENTS_PER_TRANSACTION = 500
-"""Written in one transaction, if they are of several blocks: nobody else writes meanwhile."""
+"""Limits how long indexing blocks other writers. One block's events are never split."""
 RESTORED_AFTER_S = 60
-"""A head that stays so long below what is indexed is a chain that was restored to an earlier height. Before
-that, it is one of several nodes behind an address that lags."""
+"""If the head stays below the last indexed block for this long, the chain was restored to an earlier height.
+
+Until then, the cause is assumed to be a lagging node behind a load balancer.
+"""
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
 class _Batch:
-    """A stretch of the chain, read whole: its events, when their blocks were made, its blocks."""
+    """A contiguous range of blocks, with their events and the timestamps of those events' blocks."""
 
     events: Sequence[IndexedEvent]
     block_times_unix_s: Mapping[int, int]
@@ -36,15 +38,20 @@ class _Batch:
 
     @property
     def last(self) -> Block:
-        """Its last block."""
+        """The last block of the range."""
         return self.blocks[-1]
 
 
 @dataclass
 class Indexer:
-    """Keeps the projection at the chain's head; ``first_block`` is the deployment's.
+    """Keeps the projection up to date with the chain's head.
 
-    A block is final when ``confirmations`` others lie on it; what is younger may still leave the chain.
+    Args:
+        database: Holds the projection.
+        reader: Reads blocks and events.
+        clock: Time source.
+        first_block: The block in which the contracts were deployed.
+        confirmations: Number of later blocks after which a block is final.
     """
 
     database: Database
@@ -53,14 +60,15 @@ class Indexer:
     first_block: int
     confirmations: int
     until: Block | None = None
-    """A block to take for the head, if the chain is to be read only so far."""
+    """If set, indexing stops at this block instead of the head."""
     _lower_since_unix_s: int | None = field(default=None, init=False)
 
     def run_once(self) -> bool:
-        """Read what is new; whether anything was.
+        """Index new blocks, undoing reorganised ones first; return whether anything changed.
 
         Raises:
-            ChainError: the chain does not answer, or moved while it was read; the projection is as it was.
+            ChainError: The endpoint is unavailable, or the chain was reorganised during the read. The
+                projection stays consistent.
         """
         head = self.until or self.reader.head()
         with self.database.read() as unit:
@@ -87,9 +95,12 @@ class Indexer:
         return True
 
     def rebuild(self) -> None:
-        """Forget the projection and read the chain from the deployment on, in one transaction.
+        """Replace the projection by reindexing from the deployment block, in one transaction.
 
-        The tables are the same afterwards, unless the projection was wrong. Raises ChainError.
+        The resulting tables are identical unless the projection was wrong.
+
+        Raises:
+            ChainError: The endpoint is unavailable, or the chain was reorganised during the read.
         """
         head = self.until or self.reader.head()
         self._lower_since_unix_s = None
@@ -100,7 +111,7 @@ class Indexer:
             }
         newest = head.number - _BATCH_BLOCKS
         batches = [
-            # Of a long chain, the blocks whose hashes will be asked for.
+            # To save memory, keep only the blocks whose hashes are needed later.
             replace(
                 batch,
                 blocks=[
@@ -123,7 +134,7 @@ class Indexer:
             self._reopen(unit, self.first_block, batches, head)
 
     def _stays_lower(self, last: Block, head: Block) -> bool:
-        """Whether the head has been below ``last`` for long, counted from when this was first seen."""
+        """Return whether the head has been below ``last`` for at least ``RESTORED_AFTER_S``."""
         now_unix_s = self.clock.now_unix_s()
         if self._lower_since_unix_s is None:
             self._lower_since_unix_s = now_unix_s
@@ -131,7 +142,7 @@ class Indexer:
         return now_unix_s >= self._lower_since_unix_s + RESTORED_AFTER_S
 
     def _read(self, parent: Block | None, head: Block) -> Iterator[_Batch]:
-        """The chain after ``parent`` (None: from the deployment) to the head, each stretch of one piece."""
+        """Yield consistent batches from after ``parent`` (None: the deployment block) up to the head."""
         first_block = self.first_block if parent is None else parent.number + 1
         for first in range(first_block, head.number + 1, _BATCH_BLOCKS):
             batch = self._read_batch(first, min(first + _BATCH_BLOCKS - 1, head.number))
@@ -169,7 +180,7 @@ class Indexer:
                     )
 
     def _rewind(self, last: Block, head: Block) -> None:
-        """Undo the blocks that left the chain and apply those that took their place, in one transaction."""
+        """Undo the reorganised blocks and apply their replacements, in one transaction."""
         self._lower_since_unix_s = None
         fork = self._fork(last)
         if fork is None:
@@ -192,14 +203,14 @@ class Indexer:
                 self._announce(unit, batch)
 
     def _fork(self, last: Block) -> Block | None:
-        """The newest indexed block below ``last`` that is still on the chain; None when no kept one is."""
+        """Return the newest indexed block that is still on the chain, or None if no stored one is."""
         with self.database.read() as unit:
             hashes = unit[ProjectionRepository].block_hashes()
         blocks = (self.reader.block(number) for number in reversed(hashes) if number < last.number)
         return next((block for block in blocks if hashes.get(block.number) == block.hash), None)
 
     def _reopen(self, unit: UnitOfWork, first_number: int, batches: Sequence[_Batch], head: Block) -> None:
-        """Send again what was mined in blocks that left the chain, and say so."""
+        """Mark intents in removed blocks for rebroadcast, and publish a ``chain.reorganised`` event."""
         now_unix_s = self.clock.now_unix_s()
         hashes = {block.number: block.hash for batch in batches for block in batch.blocks}
         gone = [
@@ -237,7 +248,7 @@ def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
 
 
 def _split_batch(batch: _Batch) -> Iterator[_Batch]:
-    """The same stretch in parts of few events."""
+    """Split a batch at block boundaries into parts of about ``_EVENTS_PER_TRANSACTION`` events."""
     events_of = {number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)}
     blocks, together = list[Block](), list[IndexedEvent]()
     for block in batch.blocks:
@@ -249,10 +260,10 @@ def _split_batch(batch: _Batch) -> Iterator[_Batch]:
 
 
 def _deduplicate(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
-    """Events in their order, each once however often it was delivered.
+    """Return the events in chain order, without duplicates.
 
     Raises:
-        ChainError: one log was delivered with two meanings.
+        ChainError: The endpoint returned the same log twice with different contents.
     """
     by_log: dict[tuple[str, str, int], IndexedEvent] = {}
     for indexed in found:

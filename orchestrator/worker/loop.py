@@ -1,6 +1,6 @@
-"""The worker: follows the chain, decides what is due, and puts intents on chain.
+"""The worker's main loop: index the chain, reconcile tasks, process the outbox.
 
-It may be killed at any moment; what it was doing is finished or undone at the next start.
+The worker may be killed at any moment. Interrupted work is finished or undone at the next start.
 """
 
 import logging
@@ -50,17 +50,28 @@ _MAX_BACKOFF_S = 10.0
 _DECIDE_EVERY_S = 5.0
 _SWEEP_EVERY_S = 3600.0
 _RPC_HEALTH_TIMEOUT_S = 3.0
-"""How long a node that is only looked at may hold up a turn."""
+"""Short, because the health check of a slow endpoint delays the whole iteration."""
 
 
 @dataclass
 class Worker:
-    """One loop over everything that has to happen.
+    """Runs all of the hub's background jobs in one loop. A component that is None is skipped.
 
-    ``coordinators`` and ``webhooks`` are None where there are none, ``lease`` where this is the only worker,
-    ``rpc_health`` where the chain's nodes are not watched, ``retention`` where all artifacts are kept,
-    ``upkeep`` where nothing is renewed or announced,
-    ``artifacts`` where no spec is read.
+    Args:
+        indexer: Updates the projection from the chain.
+        reconciler: Decides which calls and coordinators are due.
+        outbox: Sends the queued calls.
+        anchoring: Anchors the audit log on chain.
+        coordinators: Starts and monitors round coordinators.
+        poll_s: Interval between iterations when idle.
+        metrics: The worker's Prometheus metrics.
+        webhooks: Delivers events to webhook receivers.
+        lease: Ensures that only one of several workers is active.
+        rpc_health: Checks the RPC endpoints.
+        retention: Deletes unreferenced artifacts.
+        maintenance: Deployment-specific work, called in every iteration.
+        audit_check: Periodically verifies the audit log.
+        artifacts: The store from which new task specs are read.
     """
 
     indexer: Indexer
@@ -83,13 +94,13 @@ class Worker:
     _sweep_again_s: float = 0.0
 
     def run(self, stop: threading.Event) -> None:
-        """Work until ``stop`` is set."""
+        """Run iterations until ``stop`` is set, backing off after errors."""
         failures, interval_s = 0, self.poll_s
         while not stop.is_set():
             interval_s = min(2 * interval_s, self.poll_s)
             try:
                 if self.run_once():
-                    # A call of the hub's own moves a round, and nodes wait for that: look soon for its block.
+                    # Nodes are waiting for the call that advances their round, so poll for its block soon.
                     interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
                 failures = 0
                 self.metrics.record_success()
@@ -100,8 +111,7 @@ class Worker:
                 self.metrics.record_failure()
                 logger.warning("trying again: %s", error)
             except Exception:
-                # A loop that gives up would stop every round; the log says what it was, and every step is
-                # one transaction.
+                # Exiting would stop every round. Retrying is safe because each step is one transaction.
                 failures += 1
                 self.metrics.record_failure()
                 logger.exception("trying again after an unexpected error")
@@ -111,17 +121,17 @@ class Worker:
         if self.webhooks is not None:
             self.webhooks.close()
         if self.lease is not None:
-            with suppress(DatabaseUnavailableError):  # it runs out by itself
+            with suppress(DatabaseUnavailableError):  # the lease expires on its own
                 self.lease.release()
 
     def run_once(self) -> bool:
-        """One turn: read the chain, decide, send; nothing while another worker has the lease.
+        """Run one iteration, or do nothing while another worker holds the lease.
 
-        Whether it sent what moves a round: the next turn sees it in its block and should come at once. What
-        nodes send hurries less: what comes together shares a transaction.
+        Returns:
+            Whether the reconciler queued a call, in which case the next iteration should follow soon.
 
         Raises:
-            LeaseLostError: another worker took it meanwhile; nothing was done after that.
+            LeaseLost: Another worker took the lease meanwhile; nothing was written after that.
         """
         self._is_standby = self.lease is not None and not self.lease.hold()
         if self._is_standby:
@@ -133,7 +143,7 @@ class Worker:
         has_changes = self.indexer.run_once()
         if self.coordinators is not None:
             has_changes |= self.coordinators.follow()
-        # Also now and then without news: what was refused is asked again after a while.
+        # Also reconcile periodically without changes, so that refused calls are retried.
         has_queued = False
         if has_changes or time.monotonic() >= self._decide_again_s:
             has_queued = self._decide()
@@ -167,7 +177,13 @@ class Worker:
 
 
 def build_worker(settings: Settings) -> Worker:
-    """The worker that the settings describe. Raises SettingsError, InvalidDeploymentError, ChainKeyError."""
+    """Build a worker and all its components from the hub's settings.
+
+    Raises:
+        SettingsError: A required setting is missing or invalid.
+        InvalidDeployment: The deployment file is invalid.
+        ChainKeyError: The relayer's key cannot be read.
+    """
     deployment, endpoints = settings.deployment(), EndpointPool(settings.chain_rpc_urls())
     reader = open_reader(endpoints, deployment)
     rules = settings.outbox_rules()
@@ -211,7 +227,12 @@ def build_worker(settings: Settings) -> Worker:
 
 
 def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) -> None:
-    """Work as the settings say until SIGTERM or SIGINT. Errors as ``build``."""
+    """Run a worker, with logging, tracing and its metrics server, until SIGTERM or SIGINT.
+
+    Args:
+        settings: The hub's settings.
+        build: Creates the worker. Its errors are passed on.
+    """
     configure_logs(settings.log_format == "lines")
     start_tracing(settings, "collegium-worker")
     worker = build(settings)
@@ -229,10 +250,10 @@ def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) 
 
 
 def set_event_on_signals(stop: threading.Event, numbers: Iterable[signal.Signals]) -> None:
-    """Have ``stop`` set when one of the signals comes; call it in the main thread.
+    """Set ``stop`` when one of the signals arrives. Call this from the main thread.
 
-    A handler that called ``stop.set()`` would wait for ever where it interrupts ``stop.wait()`` with the
-    event's lock in its hand: both are the main thread. ``SimpleQueue.put`` may be called from a handler.
+    A handler that called ``stop.set()`` directly would deadlock if it interrupted ``stop.wait()`` while that
+    holds the event's lock. ``SimpleQueue.put`` is safe to call from a handler.
     """
     received: SimpleQueue[int] = SimpleQueue()
     for number in numbers:

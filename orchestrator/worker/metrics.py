@@ -1,7 +1,7 @@
-"""What the worker tells Prometheus of itself, on a port of its own; without the port it tells nothing.
+"""The worker's Prometheus metrics, served on a separate port if one is configured.
 
-What the database knows (rounds, outbox, gas) stands in the API's metrics: two processes that answer the same
-would be counted twice.
+Metrics derived from the database (rounds, outbox, gas) are exported only by the API, so that they are not
+counted twice.
 """
 
 import time
@@ -19,7 +19,7 @@ from orchestrator.database import Database
 
 
 class WorkerMetrics:
-    """One worker's registry."""
+    """The Prometheus registry of one worker."""
 
     def __init__(self, database: Database, reader: ChainReader) -> None:
         self.registry = CollectorRegistry()
@@ -37,29 +37,29 @@ class WorkerMetrics:
         self.registry.register(_ChainCollector(database, reader))
 
     def record_success(self) -> None:
-        """A turn ended well."""
+        """Count a successful iteration of the worker's loop."""
         self._iterations.labels("done").inc()
         self._success.set(time.time())
 
     def record_failure(self) -> None:
-        """A turn ended with an error."""
+        """Count a failed iteration of the worker's loop."""
         self._iterations.labels("failed").inc()
 
     def serve(self, host: str, port: int) -> HTTPServer:
-        """Answer scrapes from a thread until the server is shut down. Raises OSError."""
+        """Start a background HTTP server for the metrics; raise OSError if the port is unavailable."""
         server, _ = start_http_server(port, host, self.registry)
         return server
 
 
 class _ChainCollector(Collector):
-    """Asks the chain for its head at each scrape and compares it with what is indexed."""
+    """Reports the chain's head and the indexer's lag, querying the chain on each scrape."""
 
     def __init__(self, database: Database, reader: ChainReader) -> None:
         self._database = database
         self._reader = reader
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of one scrape."""
+        """Yield the metrics for one scrape."""
         try:
             head = self._reader.head().number
         except ChainError:

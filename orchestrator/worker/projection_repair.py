@@ -1,7 +1,7 @@
-"""Holds the stored projection against the chain, and replaces it by one that was read anew.
+"""Verifies the stored projection against the chain, and rebuilds it.
 
-The chain is read into records of its own, a replica, while the hub goes on working. What was read stays in
-the replica: who is killed on the way goes on from there.
+The chain is indexed into a separate database, the replica, while the hub keeps running. The replica is
+persistent, so an interrupted repair resumes where it stopped.
 """
 
 from dataclasses import dataclass, replace
@@ -18,10 +18,10 @@ _MAX_ATTEMPTS = 20
 
 
 class Replica(Indexer):
-    """The projection as a hub gets it that reads the chain from ``first_block`` on."""
+    """An indexer that builds a fresh projection in a separate database."""
 
     def follow(self, until: Block) -> None:
-        """Read the chain up to a block. Raises ChainError; what was read is kept."""
+        """Index the chain up to the given block. On ChainError, the progress made so far is kept."""
         indexer = replace(self, until=until)
         last = _last_block(self.database)
         if last is not None and last.number > until.number:
@@ -32,24 +32,27 @@ class Replica(Indexer):
             raise ChainError("the chain was reorganised while it was read")
 
     def block_at(self, number: int) -> Block | None:
-        """The chain's block at a height; None above its head. Raises ChainError."""
+        """Return the chain's block at this height, or None if the height is above the head."""
         head = self.reader.head()
         return self.reader.block(number) if number <= head.number else None
 
 
 @dataclass(frozen=True)
 class ProjectionRepair:
-    """The hub's projection, and a replica of it."""
+    """Compares the hub's projection with a replica, or replaces it with the replica."""
 
     database: Database
     replica: Replica
 
     def first_difference(self) -> tuple[str | None, Block]:
-        """The first row that is not what the chain says, if there is one, and up to where it was looked.
+        """Compare the projection with the chain.
+
+        Returns:
+            A description of the first differing row, or None, and the last block that was compared.
 
         Raises:
-            ChainError: the chain does not answer, or moved while it was read.
-            Conflict: it never stood still for long enough.
+            ChainError: The endpoint is unavailable, or the chain was reorganised during the read.
+            Conflict: The projection kept changing, so no consistent comparison was possible.
         """
         for _ in range(_MAX_ATTEMPTS):
             last = _last_block(self.database)
@@ -71,25 +74,30 @@ class ProjectionRepair:
         )
 
     def rebuild(self, database: Database, lease: WorkerLease) -> Block:
-        """Replace the projection by what the chain says; its last block.
+        """Replace the projection with one freshly read from the chain, and return its last block.
 
-        The chain is read while the worker works; only the end is done in its stead, under the lease, in one
-        transaction. ``records`` are written to.
+        The worker keeps running while the chain is read. Only the final swap takes the lease, and it is one
+        transaction.
+
+        Args:
+            database: The hub's database, opened for writing.
+            lease: The worker lease, which is seized for the swap.
 
         Raises:
-            ChainError: the chain does not answer, or moved while it was read.
-            LeaseLostError: the worker took the lease back; nothing was changed.
+            ChainError: The endpoint is unavailable, or the chain was reorganised during the read.
+            LeaseLost: The worker took the lease back; nothing was changed.
         """
         if (last := self._last_block_on_chain()) is not None:
             self.replica.follow(last)
         with lease.seized():
             leased = LeasedDatabase(database, lease)
             if (last := self._last_block_on_chain()) is None:
-                # Also what was mined on blocks that are gone has to be sent again: the indexer does both.
+                # Intents mined in removed blocks must be sent again too; the indexer's rebuild does both.
                 reader = lease.renewed_by(self.replica.reader, "blocks", "events")
                 replace(self.replica, database=leased, reader=reader).rebuild()
             else:
-                # To the very block: what comes behind it has yet to be announced, by the worker.
+                # Stop at exactly this block, because the worker still has to publish the events of later
+                # ones.
                 self.replica.follow(last)
                 with self.replica.database.read() as unit, leased.write() as stored:
                     stored[ProjectionRepository].replace(unit[ProjectionRepository].rows())
@@ -99,7 +107,7 @@ class ProjectionRepair:
         return found
 
     def _last_block_on_chain(self) -> Block | None:
-        """The last indexed block as the chain has it; None where there is none, or it has left the chain."""
+        """Return the last indexed block if it is still on the chain, else None."""
         last = _last_block(self.database)
         block = None if last is None else self.replica.block_at(last.number)
         return block if last is not None and block is not None and block.hash == last.hash else None

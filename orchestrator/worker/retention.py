@@ -1,8 +1,8 @@
-"""Retention: artifacts that nothing names are removed after a while.
+"""Garbage collection of artifacts that nothing references.
 
-What the chain, an order, an intent, an evaluation or an offer names is never removed. An artifact that
-nothing names was uploaded for a proposal that was never made, or for a task that was never ordered. Each that
-is removed leaves a row in the audit log.
+An artifact is never deleted while the chain, a governance action, an intent, an evaluation or a task template
+references it. Unreferenced artifacts come from proposals that were never submitted or tasks that were never
+created. Every deletion is written to the audit log.
 """
 
 import logging
@@ -26,15 +26,22 @@ from orchestrator.web.access.audit_context import AuditAction, AuditContext
 logger = logging.getLogger(__name__)
 
 PARTIAL_UPLOAD_RETENTION_S = 24 * 3600
-"""An upload that was begun can be gone on with for a day."""
+"""How long an interrupted upload can be resumed."""
 _NEWEST_BLOCK_S = 24 * 3600
 REMOVAL = "remove_artifact"
-"""The operation that the audit log has for an artifact's end."""
+"""The operation name of an artifact's deletion in the audit log."""
 
 
 @dataclass(frozen=True)
 class RetentionService:
-    """Removes what nothing names and nobody has uploaded for ``retention_s``."""
+    """Deletes unreferenced artifacts.
+
+    Args:
+        database: Holds the references and the audit log.
+        artifacts: The artifact store.
+        clock: Time source.
+        retention_s: Minimum time since an artifact's last upload before it may be deleted.
+    """
 
     database: Database
     artifacts: ArtifactStore
@@ -42,14 +49,14 @@ class RetentionService:
     retention_s: int
 
     def sweep(self) -> list[str]:
-        """Remove them, and what unfinished uploads left; the digests of those that are gone."""
+        """Delete old unreferenced artifacts and stale partial uploads; return the deleted digests."""
         now_unix_s = self.clock.now_unix_s()
-        # Inside a writing unit: no other sweep is at work.
+        # The write lock excludes other sweeps.
         with self.database.write() as unit:
             last = unit[ProjectionRepository].last_block()
             self.artifacts.put_back()
         if last is None or last.timestamp_unix_s < now_unix_s - _NEWEST_BLOCK_S:
-            # While the projection is built anew, it names less than the chain does.
+            # A projection that is still being rebuilt lacks references that the chain has.
             logger.info("artifacts are not swept: no block of the last 24 hours was read")
             return []
         self.artifacts.remove_parts(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
@@ -66,7 +73,7 @@ class RetentionService:
             return is_referenced(unit, digest)
 
     def _remove(self, digest: str, before_unix_s: int) -> bool:
-        # Inside a writing unit: nobody can record a name for it meanwhile.
+        # The write lock keeps a new reference from being added meanwhile.
         with self.database.write() as unit:
             if is_referenced(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
                 return False
@@ -77,11 +84,11 @@ class RetentionService:
 
 
 def is_referenced(unit: UnitOfWork, digest: str) -> bool:
-    """Whether anything that is recorded names an artifact."""
+    """Return whether anything in the database references the artifact with this digest."""
     return (
         unit[ProjectionRepository].references_digest(digest)
         or unit[GovernanceActionRepository].references_digest(digest)
-        # Also the adapter and the report behind a seal.
+        # This includes the adapter and report of a sealed proposal.
         or unit[OutboxRepository].references_digest(digest)
         or unit[EvaluationRepository].references_digest(digest)
         or unit[SpecRepository].references_digest(digest)
@@ -89,7 +96,13 @@ def is_referenced(unit: UnitOfWork, digest: str) -> bool:
 
 
 def open_retention(settings: Settings, database: Database, clock: Clock) -> RetentionService | None:
-    """What removes artifacts that nothing names; None where everything is kept."""
+    """Create the retention service, or return None if artifacts are kept forever.
+
+    Args:
+        settings: The hub's settings; ``artifact_retention_days = 0`` disables deletion.
+        database: The hub's database.
+        clock: Time source.
+    """
     if settings.artifact_retention_days == 0:
         return None
     retention_s = settings.artifact_retention_days * 24 * 3600

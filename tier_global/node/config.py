@@ -43,8 +43,9 @@ class NodeConfig(BaseModel):
     wallet: Annotated[Address | None, Field(examples=["0x…"])] = None
     """The contract wallet (ERC-1271) registered as the node's signer, if the key signs for one."""
     signer_socket: Annotated[Path | None, Field(examples=["signer/socket"])] = None
-    """The Unix socket of a separate signer process that holds the key. If unset, the process that handles the
-    hub's messages reads the key itself.
+    """The Unix socket of a separate signer process that holds the key.
+
+    If unset, the process that handles the hub's messages reads the key itself.
     """
     flower_key_file: Annotated[Path | None, Field(examples=["flower.key"])] = None
     """The key with which the node authenticates to the hub's SuperLink."""
@@ -57,16 +58,18 @@ class NodeConfig(BaseModel):
     server_kit: Annotated[Path | None, Field(examples=["federation/server"])] = None
     """The startup kit of the network's NVFlare server, which ``collegium node start`` also runs."""
     ca_folder: Annotated[Path | None, Field(examples=["federation/ca"])] = None
-    """The CA that issues the certificates of the NVFlare server and the hospitals. Only ``collegium node
-    certify`` and ``renew`` need it, so it can be kept on offline storage.
+    """The CA that issues the certificates of the NVFlare server and the hospitals.
+
+    Only ``collegium node certify`` and ``renew`` need it, so it can be kept on offline storage.
     """
     inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (
         None
     )
     """A custom program to run instead of the built-in inner tier."""
     reports_status: bool = True
-    """Whether the node reports its sites' status to the hub: names, problems, certificate expiry, and the
-    summaries of hospitals that share one.
+    """Whether the node reports the status of its sites to the hub.
+
+    A report contains their names, problems and certificate expiry, and the summaries that hospitals share.
     """
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()

@@ -57,9 +57,7 @@ class InnerJob:
     out: Path
     deadline_unix_s: float
     purpose: str
-    """Idempotency key. A deployed federation reuses a running or finished job with the same purpose, for example
-    after the node crashed.
-    """
+    """Idempotency key: a deployed federation reuses a running or finished job with the same purpose."""
     round_number: int
     """Position in the learning rate schedule; aborted rounds do not count."""
     policy_digest: str

@@ -1,11 +1,11 @@
-"""Keeps a node's processes up, among them Flower's daemon and the process that answers its messages.
+"""Supervises a node's processes, including the SuperNode and the message handler.
 
-The daemon runs with ``--isolation process``: it talks to the hub and starts nothing. ``message_process``
-asks its local API for messages, as Flower's ``flower-superexec`` would. Nothing else that Flower knows how to
-start, such as agents, is ever started, whatever the hub calls its run.
+The SuperNode runs with ``--isolation process``: it talks to the hub and starts nothing. ``message_process``
+claims messages from its local API. Nothing else that Flower could launch, such as agents, is ever started,
+whatever type the hub gives its run.
 
-A hub can end the daemon by sending what Flower cannot read: it is started again. When a process is killed
-that answers a message, Flower may never notice: both start afresh then, and the coordinator asks again.
+A hub can crash the SuperNode by sending data that Flower cannot parse, so it is restarted. Flower may never
+notice a killed message handler; then both processes are restarted, and the coordinator repeats its request.
 """
 
 import os
@@ -58,12 +58,12 @@ def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str
 
 
 def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
-    """The daemon and the process that answers its messages, with a new secret between them."""
+    """Return the command lines of the SuperNode and the message handler, and write a new shared secret."""
     secret_file = config.state_folder / "runtime.secret"
     write_private(secret_file, secrets.token_hex(32))
     link, port = httpx.URL(config.effective_superlink_url), config.supernode_port
     host = f"[{link.host}]" if ":" in link.host else link.host
-    # -P: the folder that the operator happens to be in holds no modules.
+    # -P keeps the operator's working directory off the import path.
     module = (sys.executable, "-P", "-m")
     return {
         _DAEMON: [
@@ -81,7 +81,11 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
 
 @contextmanager
 def running_alone(config: NodeConfig) -> Iterator[None]:
-    """Hold the node's lock, which the system lets go of however this process ends. Raises SetupError."""
+    """Hold the lock that prevents a second instance of the node. It is released if the process dies.
+
+    Raises:
+        SetupError: The node is already running.
+    """
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (config.state_folder / _LOCK_FILE).open("ab") as lock:
         if not try_lock(lock):
@@ -90,7 +94,7 @@ def running_alone(config: NodeConfig) -> Iterator[None]:
 
 
 def is_running(config: NodeConfig) -> bool:
-    """Whether a process keeps the node's SuperNode up; the daemon itself may be in a pause."""
+    """Return whether the node's supervisor is running; the SuperNode itself may be between restarts."""
     try:
         with running_alone(config):
             return False
@@ -99,7 +103,7 @@ def is_running(config: NodeConfig) -> bool:
 
 
 def require_free(config: NodeConfig) -> None:
-    """Raise SetupError where something listens at the SuperNode's port."""
+    """Raise SetupError if the SuperNode's port is already in use."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

@@ -1,1 +1,1 @@
-"""What the hub means to put on chain, each call exactly once."""
+"""The transactional outbox: contract calls (intents) that the hub puts on chain exactly once."""

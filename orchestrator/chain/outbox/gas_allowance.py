@@ -1,7 +1,8 @@
-"""What the relayer pays for a node: so much gas a day, counted in the outbox, hence for all processes.
+"""The daily quota of gas that the relayer pays for each node.
 
-Not charged is what somebody else bounds: the messages of rounds that drew the node, and its first approval of
-each task. Whatever of it the chain refused at the relayer's cost is charged when it is sent again.
+Usage is counted in the outbox table, so all hub processes share it. Messages that are already limited
+elsewhere are free: those of rounds for which the node was drawn, and its first approval of each task. If such
+a message cost gas and was rejected on chain, sending it again is charged.
 """
 
 from dataclasses import dataclass
@@ -16,23 +17,30 @@ from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.database import UnitOfWork
 
 CallForNode = NodeMessageCall | RoundMessageCall
-"""What the relayer sends because a node asked for it."""
+"""A call that the relayer sends on a node's behalf."""
 
 
 @dataclass(frozen=True)
 class GasAllowance:
-    """``daily_gas`` for each node, by days of UTC; what is under way may go beyond it."""
+    """Limits each node to ``daily_gas`` per UTC day. Transactions in flight may exceed the limit."""
 
     daily_gas: int
 
     def enqueue(
         self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
     ) -> Intent:
-        """As ``enqueue_with_existing``, for a node and at its cost.
+        """Queue a node's call and charge it to the node's allowance, unless it is free.
+
+        Args:
+            unit: A writing unit of work.
+            known: The intent that already has this key, read in the same unit of work, or None.
+            key: The idempotency key.
+            call: The call to send.
+            now_unix_s: The current time.
 
         Raises:
-            TooManyRequests: nothing more is paid for the node today.
-            Conflict: another call has the key.
+            TooManyRequests: The node has used up today's allowance.
+            Conflict: A different call has this key.
         """
         if (known is not None and not known.can_requeue) or _is_free(unit, known, call):
             return enqueue_with_existing(unit, known, key, call, now_unix_s)

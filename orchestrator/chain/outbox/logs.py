@@ -1,4 +1,4 @@
-"""What the log's lines say of the intents that they are about."""
+"""Helpers that identify intents in log entries."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -10,7 +10,7 @@ from orchestrator.chain.outbox.rules import Intent, call_kind
 
 @contextmanager
 def log_context(*intents: Intent) -> Iterator[None]:
-    """The log's lines in the block are about one intent or several, and so about what caused them."""
+    """Add the intents' IDs and correlation IDs to every log entry written in the block."""
     facts: dict[str, object] = {}
     if len(intents) == 1:
         (intent,) = intents
@@ -23,6 +23,6 @@ def log_context(*intents: Intent) -> Iterator[None]:
 
 
 def describe_intents(intents: Sequence[Intent]) -> str:
-    """The first of some intents by number and key, and how many more there are; ``log_context`` names them all."""
+    """Return a short label: the first intent's ID and key, and the number of further intents."""
     more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
     return f"intent {intents[0].id} ({intents[0].key}){more}"

@@ -1,4 +1,4 @@
-"""The outbox in a table; a stored status may only move on from the status that its writer saw."""
+"""Database access for the outbox. Status changes use optimistic locking on the previous status."""
 
 from collections.abc import Sequence
 from dataclasses import fields, replace
@@ -30,14 +30,14 @@ _ERROR_LENGTH = 500
 _MUTABLE_FIELDS = tuple(
     field.name for field in fields(Intent) if field.name not in ("id", "key", "call", "status")
 )
-"""Fields of an intent that are stored as they are, each in the column of its name."""
+"""Fields of ``Intent`` that map directly to columns of the same name."""
 _APPROVAL = "approval"
-# Not by the ORM, which takes several times as long for a row.
+# A Core insert is several times faster than the ORM.
 _ADD = insert(IntentRow.__table__).returning(IntentRow.__table__.c.id)  # type: ignore[arg-type]
 
 
 class OutboxRepository(Repository):
-    """Intents, in the order they were queued."""
+    """Queries and updates of intents and their signed transactions."""
 
     def add(
         self,
@@ -47,41 +47,49 @@ class OutboxRepository(Repository):
         now_unix_s: int,
         correlation_id: str | None = None,
     ) -> Intent:
-        """Queue a new intent. The key must be new."""
+        """Insert a new queued intent and return it.
+
+        Args:
+            key: The idempotency key, which must be unused.
+            call: The contract call.
+            round_number: The round to attribute the call to, if the call itself names none.
+            now_unix_s: The current time.
+            correlation_id: The ID of the request or decision that caused the call.
+        """
         intent = Intent(0, key, call, IntentStatus.QUEUED, 1, now_unix_s, correlation_id=correlation_id)
         fixed = {"key": key, "payload": encode_call(call), "created_unix_s": now_unix_s, "is_charged": False}
         values = _values(intent) | vars(get_call_subject(call, round_number)) | fixed
-        # What else waits to be written (rows of the audit log) can be written all at once later.
+        # Other pending rows, such as audit entries, can be flushed together later.
         with self._session.no_autoflush:
             return replace(intent, id=self._session.execute(_ADD, values).scalar_one())
 
     def by_key(self, key: str) -> Intent | None:
-        """The intent of that key."""
+        """Return the intent with this idempotency key, or None."""
         row = self._session.scalar(select(IntentRow).where(IntentRow.key == key))
         return None if row is None else _intent(row)
 
     def by_keys(self, keys: Sequence[str]) -> dict[str, Intent]:
-        """The intents of those keys, as far as there are any."""
+        """Return the intents that exist for these idempotency keys, by key."""
         rows = self._session.scalars(select(IntentRow).where(IntentRow.key.in_(keys)))
         return {row.key: _intent(row) for row in rows}
 
     def by_id(self, intent_id: int) -> Intent | None:
-        """The intent of that number."""
+        """Return the intent with this ID, or None."""
         row = self._session.get(IntentRow, intent_id)
         return None if row is None else _intent(row)
 
     def queued(self) -> list[Intent]:
-        """Intents that wait for a transaction, oldest first."""
+        """Return the intents that have no transaction yet, oldest first."""
         query = select(IntentRow).where(IntentRow.status == IntentStatus.QUEUED.value).order_by(IntentRow.id)
         return [_intent(row) for row in self._session.scalars(query)]
 
     def has_queued(self) -> bool:
-        """Whether any intent waits for a transaction."""
+        """Return whether any intent has no transaction yet."""
         query = select(IntentRow.id).where(IntentRow.status == IntentStatus.QUEUED.value).limit(1)
         return self._session.scalar(query) is not None
 
     def open_slots(self) -> list[Slot]:
-        """Slots whose intents are in flight, by sender and nonce."""
+        """Return the slots whose transactions are signed but not mined, ordered by sender and nonce."""
         query = (
             select(IntentRow)
             .where(IntentRow.status.in_(_IN_FLIGHT))
@@ -95,14 +103,21 @@ class OutboxRepository(Repository):
         ]
 
     def settled_from_block(self, block_number: int) -> list[Intent]:
-        """Intents whose transaction was mined at that block or later, by number."""
+        """Return the intents mined in this block or later, ordered by ID."""
         query = select(IntentRow).where(IntentRow.block_number >= block_number).order_by(IntentRow.id)
         return [_intent(row) for row in self._session.scalars(query)]
 
     def newest_before(
         self, intent_id: int, limit: int, *, status: IntentStatus | None, task: int | None
     ) -> list[Intent]:
-        """The intents before a number, newest first, in a status or of a task where one is named."""
+        """Return a page of intents, newest first.
+
+        Args:
+            intent_id: Return only intents with a lower ID.
+            limit: Maximum number of intents.
+            status: Filter by status, or None.
+            task: Filter by task, or None.
+        """
         query = select(IntentRow).where(IntentRow.id < intent_id).order_by(IntentRow.id.desc()).limit(limit)
         if status is not None:
             query = query.where(IntentRow.status == status.value)
@@ -111,7 +126,7 @@ class OutboxRepository(Repository):
         return [_intent(row) for row in self._session.scalars(query)]
 
     def to_finalise(self, block_number: int, limit: int) -> list[Intent]:
-        """Intents mined at that block or before whose end is not final yet, by block and number."""
+        """Return up to ``limit`` non-final intents mined in this block or earlier, oldest first."""
         query = (
             select(IntentRow)
             .where(IntentRow.block_number <= block_number, IntentRow.is_final.is_(False))
@@ -121,74 +136,86 @@ class OutboxRepository(Repository):
         return [_intent(row) for row in self._session.scalars(query)]
 
     def gas_by_round(self, task: int, first: int, last: int) -> dict[int, dict[str, int]]:
-        """Gas used per kind of call, for each round from ``first`` to ``last`` that used any."""
+        """Return the gas used by round and kind of call, omitting rounds that used none.
+
+        Args:
+            task: The task's number.
+            first: The first round to include.
+            last: The last round to include.
+        """
         query = (
             select(IntentRow.round, IntentRow.kind, func.sum(IntentRow.gas_used))
             .where(IntentRow.task == task, IntentRow.round.between(first, last), IntentRow.gas_used > 0)
             .group_by(IntentRow.round, IntentRow.kind)
         )
         gas: dict[int, dict[str, int]] = {}
-        # Sorted here: databases order text by different rules.
+        # Sort in Python, because databases differ in their collation.
         for round_number, kind, used in sorted(self._session.execute(query)):
             assert round_number is not None, "it lies between two numbers"
             gas.setdefault(round_number, {})[kind] = int(used)
         return gas
 
     def references_digest(self, digest: str) -> bool:
-        """Whether the call of any intent, whatever became of it, names the digest."""
+        """Return whether the digest occurs in the call of any intent, whatever its status."""
         query = select(IntentRow.id).where(
             as_type(IntentRow.payload, String).contains(digest, autoescape=True)
         )
         return self._session.scalar(query.limit(1)) is not None
 
     def gas_by_kind(self) -> dict[str, int]:
-        """Gas used per kind of call, ever."""
+        """Return the total gas ever used, by kind of call."""
         query = select(IntentRow.kind, func.sum(IntentRow.gas_used)).group_by(IntentRow.kind)
         return {kind: int(gas) for kind, gas in self._session.execute(query)}
 
     def charge(self, intent: Intent) -> None:
-        """Count the intent's gas, from its first transaction on, against its node's allowance."""
+        """Count all gas of the intent, including earlier attempts, against its node's allowance."""
         self._session.execute(update(IntentRow).filter_by(id=intent.id).values(is_charged=True))
 
     def charged_gas(self, node: str, since_unix_s: int) -> int:
-        """The gas of a node's charged intents that changed at that time or later."""
+        """Return the gas used by a node's charged intents that changed at or after the given time."""
         query = select(func.sum(IntentRow.gas_used)).where(
             IntentRow.node == node, IntentRow.changed_unix_s >= since_unix_s, IntentRow.is_charged
         )
         return int(self._session.scalar(query) or 0)
 
     def has_approval(self, node: str, task: int) -> bool:
-        """Whether any approval of a task by a node was ever recorded, whatever became of it."""
+        """Return whether the node's approval of the task was ever queued, whatever its outcome."""
         query = select(IntentRow.id).where(
             IntentRow.node == node, IntentRow.task == task, IntentRow.kind == _APPROVAL
         )
         return self._session.scalar(query.limit(1)) is not None
 
     def backlog(self) -> Sequence[Row[str, int, int]]:
-        """For each ``status``, how many ``intents`` have it, and when the oldest was queued."""
+        """Return one row per ``status``, with the count ``intents`` and the ``oldest_unix_s``."""
         oldest = func.min(IntentRow.created_unix_s).label("oldest_unix_s")
         query = select(IntentRow.status, func.count().label("intents"), oldest).group_by(IntentRow.status)
         return self._session.execute(query).all()
 
     def add_transaction(self, sender: str, transaction: SignedTransaction, now_unix_s: int) -> None:
-        """Keep a transaction that was signed for a slot."""
+        """Store a signed transaction. This must be committed before it is broadcast.
+
+        Args:
+            sender: The signing account.
+            transaction: The signed transaction.
+            now_unix_s: The current time.
+        """
         signed = {"hash": transaction.hash, "nonce": transaction.nonce, "raw": transaction.raw}
         self._session.add(
             TransactionRow(sender=sender, signed_unix_s=now_unix_s, **signed, **vars(transaction.fees))
         )
 
     def list_transactions(self, sender: str, nonce: int) -> tuple[SignedTransaction, ...]:
-        """All transactions signed for a slot, oldest first."""
+        """Return all transactions signed for this sender and nonce, oldest first."""
         return tuple(self._transactions({(sender, nonce)}).get((sender, nonce), ()))
 
     def delete_transactions(self, sender: str, nonce: int) -> None:
-        """Drop the transactions of a slot that can never be mined."""
+        """Delete the transactions of a sender and nonce that can no longer be mined."""
         self._session.execute(
             delete(TransactionRow).where(TransactionRow.sender == sender, TransactionRow.nonce == nonce)
         )
 
     def highest_nonce(self, sender: str) -> int | None:
-        """The highest nonce that a transaction of the sender was signed for."""
+        """Return the highest nonce among the sender's stored transactions, or None."""
         return self._session.scalar(
             select(func.max(TransactionRow.nonce)).where(TransactionRow.sender == sender)
         )
@@ -211,7 +238,14 @@ class OutboxRepository(Repository):
     def requeue(
         self, intent: Intent, call: Call, now_unix_s: int, correlation_id: str | None = None
     ) -> Intent:
-        """Queue an intent again that was refused or went astray, with a new call, for whoever asks now."""
+        """Queue a refused or misapplied intent again, and return its new state.
+
+        Args:
+            intent: The intent as it was read.
+            call: The call to send, which replaces the previous one.
+            now_unix_s: The current time.
+            correlation_id: The ID of the request or decision that caused this attempt.
+        """
         again = replace(
             reset_to_queued(intent, now_unix_s),
             call=call,
@@ -223,18 +257,18 @@ class OutboxRepository(Repository):
         return again
 
     def save(self, intent: Intent, expected: IntentStatus) -> None:
-        """Store an intent's new state.
+        """Update an intent, provided that its stored status is still ``expected``.
 
         Raises:
-            Conflict: its stored status is not ``expected``, or another intent holds its place in the slot.
+            Conflict: The stored status differs, or another intent has the same position in the slot.
         """
         self.save_all([intent], expected)
 
     def save_all(self, intents: Sequence[Intent], expected: IntentStatus) -> None:
-        """Store the new states of several intents that had one status. Raises Conflict as ``save``."""
+        """Update several intents that all have the stored status ``expected``; raise like ``save``."""
         if not intents:
             return
-        # Not by the ORM: one statement prepared once, for a batch of a hundred.
+        # Use Core, so that one prepared statement serves a batch of a hundred.
         table = IntentRow.__table__
         statement = (
             update(IntentRow.__table__)  # type: ignore[arg-type]
@@ -254,7 +288,7 @@ class OutboxRepository(Repository):
 
 
 def _values(intent: Intent) -> dict[str, Any]:
-    """What may change of an intent, by column."""
+    """Return an intent's mutable values by column name."""
     error = None if intent.error is None else intent.error[:_ERROR_LENGTH]
     return {name: getattr(intent, name) for name in _MUTABLE_FIELDS} | {
         "status": intent.status.value,

@@ -1,4 +1,4 @@
-"""Intents: what the hub means to put on chain, and what became of it."""
+"""API routes for reading intents: the hub's contract calls and their status."""
 
 from typing import Annotated
 
@@ -28,7 +28,7 @@ def list_intents(
     status: StatusInQuery = None,
     task: TaskInQuery = None,
 ) -> ListPage[IntentResponse]:
-    """The hub's transactions, newest first; in one status or of one task, if wanted."""
+    """List the hub's contract calls, newest first, optionally filtered by status or task."""
     listing = Listing(f"intents of {task or 'all'}, {status or 'all'}", (int,))
     before = paging.number(listing, NEWEST)
     with services.database.read() as unit:
@@ -44,7 +44,7 @@ def get_intent(
     services: ServicesOfApp,
     _: Caller,
 ) -> IntentResponse:
-    """One intent."""
+    """Get one contract call of the hub, with its status and transaction."""
     with services.database.read() as unit:
         found = unit[OutboxRepository].by_id(intent)
     if found is None:

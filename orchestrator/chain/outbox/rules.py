@@ -1,4 +1,6 @@
-"""Intents: calls that the control plane means to put on chain, each exactly once, and their life.
+"""The intent state machine, fee replacement and retry rules, as pure functions.
+
+An intent is a contract call that must take effect exactly once::
 
     queued → signed → sent ──→ mined → final
        │        ↑               │ ↑      │
@@ -7,9 +9,9 @@
        │        │           └→ resent → mined
        └────────┴── refused ←── (reverted, or left out of a batch)
 
-The signed bytes are stored before they are broadcast, so that a restart sends the same bytes and never a
-second transaction. A mined intent is final when its block is deep enough. When its block leaves the chain,
-the same bytes are sent again. A refused intent had no effect on chain; asking again may queue it again.
+A signed transaction is stored before it is broadcast, so a restart sends the same bytes and never a second
+transaction. A mined intent becomes final once its block has enough confirmations. If a reorganisation removes
+the block, the same bytes are sent again. A refused intent had no effect on chain and may be queued again.
 """
 
 from dataclasses import dataclass, replace
@@ -24,27 +26,31 @@ from orchestrator.chain import ports as chain
 from orchestrator.chain.ports import CALLS, Call, NodeMessageCall, RoundMessageCall
 
 UNSENT = frozenset({IntentStatus.SIGNED, IntentStatus.REORGED})
-"""Signed, and still to be broadcast."""
+"""Signed, but still to be broadcast."""
 IN_FLIGHT = UNSENT | {IntentStatus.SENT, IntentStatus.RESENT}
-"""Signed, and not in a block."""
+"""Signed, but not mined."""
 AWAITING_REINCLUSION = frozenset({IntentStatus.REORGED, IntentStatus.RESENT})
-"""Taken out of its block by a reorganisation, and not in another yet."""
+"""Removed from its block by a reorganisation and not mined again yet."""
 MAX_RETRY_DELAY_S = 30
 
 MAX_PAYMENT_RETRY_DELAY_S = 24 * 3600
-"""A token may refuse a payee for ever, and no round waits for a payment."""
+"""Long, because a token may reject a payee forever and no round waits for a payment."""
 
 MAX_REVERTS = 3
-"""How often an order or the message of a node may revert in its block before it is refused."""
+"""How often a governance action or a node's message may revert on chain before it is refused."""
 
 
 @dataclass(frozen=True)
 class Intent:
-    """One call and what became of it; ``gas_used`` sums every transaction that it took.
+    """A contract call in the outbox, with its progress.
 
-    ``sender`` and ``nonce`` name the slot that it rides in, ``position`` its place there: a batch carries
-    several. ``transaction_hash`` is the slot's newest transaction, or the one that was mined.
-    ``is_final``: its block is as deep as it has to be, or it was refused without any.
+    Attributes:
+        key: The idempotency key.
+        sender: With ``nonce``, the slot of the transaction that carries the call.
+        position: The call's index in that transaction, which may be a batch.
+        transaction_hash: The slot's newest transaction, or the one that was mined.
+        gas_used: The total over all attempts.
+        is_final: Whether its block has enough confirmations, or it was refused before being sent.
     """
 
     id: int
@@ -63,32 +69,32 @@ class Intent:
     is_final: bool = False
     error: str | None = None
     correlation_id: str | None = None
-    """Of the request, or of the hub's own decision, that caused it."""
+    """The ID of the request or worker decision that caused the call."""
 
     @property
     def is_on_chain(self) -> bool:
-        """Whether a block has it, final or not."""
+        """Whether the call is mined, final or not."""
         return self.status in (IntentStatus.MINED, IntentStatus.FINAL)
 
     @property
     def can_requeue(self) -> bool:
-        """Whether it can be queued anew. If a reorganisation lets the first try succeed, no harm is done."""
+        """Whether it may be queued again. It is harmless if a reorganisation revives the first attempt."""
         return self.status is IntentStatus.REFUSED
 
     @property
     def is_one_shot(self) -> bool:
-        """Whether it is signed once, by a node or the council: nobody asks for it again if it is refused.
+        """Whether a node or the council submitted it once, so that nobody retries it after a refusal.
 
-        The hub looks at its own calls again, nodes at what they owe in a round.
+        In contrast, the hub retries its own calls, and nodes resend their round messages.
         """
         return isinstance(self.call, NodeMessageCall | chain.ExecuteAction)
 
 
 @dataclass(frozen=True)
 class Slot:
-    """One nonce of an account: the intents that ride in it, and all transactions ever signed for it.
+    """One nonce of an account: its intents, and all transactions signed for it, oldest first.
 
-    At most one of the transactions is mined, whichever it is; then that settles the intents. Oldest first.
+    At most one of the transactions can be mined, and that one settles all the intents.
     """
 
     sender: str
@@ -98,7 +104,7 @@ class Slot:
 
     @property
     def status(self) -> IntentStatus:
-        """Where its intents stand: while it is in flight, all at the same point."""
+        """The status of the slot's intents, which is the same for all while they are in flight."""
         return self.intents[0].status
 
     @property
@@ -109,15 +115,15 @@ class Slot:
 
 
 def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
-    """An intent that has left its slot and waits for a new transaction; the gas that it took is kept."""
+    """Return the intent without its slot and in status QUEUED, keeping its gas total."""
     fresh = Intent(intent.id, intent.key, intent.call, IntentStatus.QUEUED, intent.attempts, now_unix_s)
     return replace(fresh, gas_used=intent.gas_used, correlation_id=intent.correlation_id)
 
 
 def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
-    """A settled intent whose block left the chain: its bytes are to be sent again.
+    """Return a mined intent in status REORGED, so that its transaction is broadcast again.
 
-    The gas of a transaction is counted when it settles, which it does again.
+    Its gas is reset, because it is counted again when the transaction is mined.
     """
     return replace(
         intent,
@@ -132,10 +138,17 @@ def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
 
 
 def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | None:
-    """What to pay for a transaction that waits although it pays ``paid``.
+    """Compute the EIP-1559 fees for replacing a stuck transaction.
 
-    None where the base fee and the usual tip have not outgrown it, or where the least step that nodes take
-    for a replacement (an eighth, of both) goes beyond ``max_wei`` or would still be too little.
+    RPC nodes accept a replacement only if both the maximum fee and the tip rise, here by at least 12.5%.
+
+    Args:
+        paid: The highest fees offered so far for this nonce.
+        market: The current base fee and typical tip.
+        max_wei: The cap on the maximum fee per gas.
+
+    Returns:
+        The new fees. None if the old ones still suffice, or if no sufficient fees fit under the cap.
     """
     if market.base_fee_wei <= paid.max_wei and market.tip_wei <= paid.tip_wei:
         return None
@@ -148,13 +161,13 @@ def replacement_fees(paid: Fees, market: FeeEstimate, max_wei: int) -> Fees | No
 
 
 def _bump_fee(wei: int) -> int:
-    """An eighth more, and at least one."""
+    """Increase a fee by 12.5%, and by at least one wei."""
     return wei + max(1, -(-wei // 8))
 
 
 @dataclass(frozen=True)
 class CallSubject:
-    """What a call is about, for records and for reports of gas."""
+    """The kind of a call and the task, round and node that it concerns."""
 
     kind: str
     task: int | None = None
@@ -166,24 +179,24 @@ _ADAPTERS: dict[str, TypeAdapter[Any]] = {kind: TypeAdapter(call) for call, (kin
 
 
 def call_kind(call: Call) -> str:
-    """The kind of a call, as in the outbox and in reports of gas."""
+    """Return the name of a call's kind, as used in the outbox table and in gas reports."""
     return CALLS[type(call)][0]
 
 
 def encode_call(call: Call) -> dict[str, Any]:
-    """The call's fields as JSON; ``decode_call`` with its kind gives it back."""
+    """Serialize a call's fields to a JSON object."""
     fields: dict[str, Any] = _ADAPTERS[call_kind(call)].dump_python(call, mode="json")
     return fields
 
 
 def decode_call(kind: str, fields: dict[str, Any]) -> Call:
-    """The call that ``encode_call`` wrote."""
+    """Rebuild a call from its kind and the output of ``encode_call``."""
     call: Call = _ADAPTERS[kind].validate_python(fields)
     return call
 
 
 def get_call_subject(call: Call, open_round: int | None = None) -> CallSubject:
-    """What a call is about; ``open_round`` is the round that a request or an advance belongs to."""
+    """Return what a call concerns. ``open_round`` is used for calls that do not name their round."""
     about = call.file.action.call if isinstance(call, chain.ExecuteAction) else getattr(call, "message", call)
     fields = vars(about)
     return CallSubject(
@@ -192,10 +205,10 @@ def get_call_subject(call: Call, open_round: int | None = None) -> CallSubject:
 
 
 def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
-    """The key of a node's message.
+    """Return the idempotency key of a node's message.
 
-    One message for each of a node's nonces at a contract; in a round, one of a kind per node and state of the
-    round. The context is part of that: after a reorganisation the same node signs anew for the same round.
+    Outside rounds there is one message per contract, node and nonce. In a round there is one per kind, node
+    and context; the context is included because the node signs again after a reorganisation.
     """
     if isinstance(call, NodeMessageCall):
         _, contract, _ = CALLS[type(call)]
@@ -205,7 +218,7 @@ def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
 
 
 def is_retry_due(intent: Intent, now_unix_s: int) -> bool:
-    """Whether a refused intent may be queued again: ever more slowly, so that a firm no costs little."""
+    """Return whether the intent was refused and its exponential backoff has elapsed."""
     max_delay_s = (
         MAX_PAYMENT_RETRY_DELAY_S if isinstance(intent.call, chain.TreasuryCall) else MAX_RETRY_DELAY_S
     )
@@ -214,12 +227,12 @@ def is_retry_due(intent: Intent, now_unix_s: int) -> bool:
 
 
 def retry_delay_s(attempts: int, max_delay_s: int = MAX_RETRY_DELAY_S) -> int:
-    """Seconds to wait after that many attempts: doubling, from one second on."""
+    """Return the backoff after this many attempts: one second, doubling up to ``max_delay_s``."""
     return min(1 << min(max(attempts - 1, 0), max_delay_s.bit_length()), max_delay_s)
 
 
 def build_intent_response(intent: Intent) -> IntentResponse:
-    """What may be shown of an intent."""
+    """Convert an intent to its API response, which omits the call's payload."""
     return IntentResponse.from_source(
         intent, intent=intent.id, final=intent.is_final, **vars(get_call_subject(intent.call))
     )

@@ -1,4 +1,4 @@
-"""Puts intents on chain, each exactly once: sign, store the signed bytes, broadcast, follow until final."""
+"""Queues intents and puts each on chain exactly once: sign, store, broadcast, confirm."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -53,12 +53,19 @@ logger = logging.getLogger(__name__)
 
 
 def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
-    """The intent for ``call`` under ``key``: the known one if it is the same call, else a new one.
+    """Queue a call idempotently and return its intent.
 
-    A refused intent had no effect, so its key is free: it is queued again with this call.
+    If the same call already has this key, its intent is returned. A refused intent had no effect, so it is
+    queued again with the new call.
+
+    Args:
+        unit: A writing unit of work.
+        key: The idempotency key.
+        call: The contract call.
+        now_unix_s: The current time.
 
     Raises:
-        Conflict: another call has the key.
+        Conflict: A different call has this key.
     """
     return enqueue_with_existing(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
 
@@ -66,7 +73,18 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
 def enqueue_with_existing(
     unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int
 ) -> Intent:
-    """As ``enqueue``, where the key's intent, if there is one, was read in the same unit. Raises Conflict."""
+    """Queue a call like ``enqueue``, for a caller that has already looked up the key.
+
+    Args:
+        unit: A writing unit of work.
+        known: The intent that has this key, read in the same unit of work, or None.
+        key: The idempotency key.
+        call: The contract call.
+        now_unix_s: The current time.
+
+    Raises:
+        Conflict: A different call has this key.
+    """
     if known is None:
         return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
     if known.can_requeue:
@@ -77,12 +95,12 @@ def enqueue_with_existing(
 
 
 class _DeferredError(Exception):
-    """An intent waits for others to come back into a block."""
+    """An intent must wait until transactions removed by a reorganisation are mined again."""
 
 
 @dataclass(frozen=True)
 class _Job:
-    """Some work, and the intents that it is about, for the log."""
+    """A step of one pass, with the intents to name in its log entries."""
 
     intents: Sequence[Intent]
     work: Callable[[], bool]
@@ -90,10 +108,17 @@ class _Job:
 
 @dataclass
 class OutboxProcessor:
-    """Moves every intent as far as it goes.
+    """Advances the outbox's intents from queued to final.
 
-    A crash between any two steps is harmless: signed bytes are stored before they are sent, sending them
-    twice is one transaction, and nothing else is signed for an intent whose transaction can still be mined.
+    A crash between any two steps is harmless: a transaction is stored before it is broadcast, broadcasting is
+    idempotent, and no other nonce is used for an intent while its transaction can still be mined.
+
+    Args:
+        database: Holds the outbox.
+        lane: Signs and broadcasts with the relayer's account.
+        reader: Reads blocks.
+        clock: Time source.
+        rules: Confirmation depth, fee cap, and the time after which a transaction counts as stuck.
     """
 
     database: Database
@@ -104,15 +129,18 @@ class OutboxProcessor:
     _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
 
     def run_once(self, *, finalises: bool = True) -> bool:
-        """One pass over the outbox; whether anything moved. Without ``finalises`` nothing is made final.
+        """Make one pass over the outbox and return whether any intent progressed.
+
+        Args:
+            finalises: Also mark intents with enough confirmations as final.
 
         Raises:
-            ChainError: the chain does not answer; trying again later continues where this stopped.
+            ChainError: The RPC endpoint is unavailable. The next pass continues where this one stopped.
         """
         with self.database.read() as unit:
             slots, queued = unit[OutboxRepository].open_slots(), unit[OutboxRepository].queued()
         jobs = self._build_slot_jobs(slots)
-        # What rounds wait for goes first: the messages of members outside of them hold nobody up.
+        # Round messages go first, because rounds wait for them.
         groups = [
             list(filter(_is_batchable, queued)),
             *([each] for each in queued if not _is_batchable(each)),
@@ -124,7 +152,7 @@ class OutboxProcessor:
         return moved
 
     def _work(self, jobs: Sequence[_Job]) -> bool:
-        """Do every job, although some fail; whether any moved something."""
+        """Run the jobs, tolerating a few failures; return whether any made progress."""
         moved, failures = False, 0
         for job in jobs:
             with log_context(*job.intents):
@@ -136,16 +164,16 @@ class OutboxProcessor:
                     if failures >= _MAX_FAILURES or failures == len(jobs):
                         raise
                 except ConflictError as error:
-                    # Another worker moved it first; the next pass sees its new state.
+                    # Another worker changed the intent first; the next pass sees its new state.
                     logger.info("the outbox looks again: %s", error)
                 except _DeferredError as error:
                     logger.info("the outbox waits: %s", error)
         return moved
 
-    # --- what is in flight
+    # Transactions in flight
 
     def _build_slot_jobs(self, slots: Sequence[Slot]) -> list[_Job]:
-        """Slots of another account are from before the relayer's key was changed; they are followed too."""
+        """Build a job per slot, including the slots of a previous relayer key."""
         own = [slot for slot in slots if slot.sender == self.lane.sender]
         jobs = [
             _Job(slot.intents, partial(self._follow, slot, None))
@@ -154,29 +182,30 @@ class OutboxProcessor:
         ]
         if own:
             mined_nonce = self.lane.next_nonce()
-            # First, because a nonce that is missing keeps all later ones waiting.
+            # Fill gaps first, because a missing nonce blocks all later ones.
             jobs.append(_Job([], partial(self._fill_gap, mined_nonce, {slot.nonce for slot in own})))
             jobs += [_Job(slot.intents, partial(self._follow, slot, mined_nonce)) for slot in own]
         return jobs
 
     def _follow(self, slot: Slot, mined_nonce: int | None) -> bool:
-        """Settle a slot, or broadcast its bytes (again); ``mined_nonce`` None: of another account."""
+        """Settle or rebroadcast a slot. ``mined_nonce`` is None for a slot of a previous relayer key."""
         if (mined_nonce is None or slot.nonce < mined_nonce) and self._settle(slot):
             return True
         if slot.status in UNSENT or self._should_rebroadcast(slot.current):
             if mined_nonce is not None and slot.nonce < mined_nonce:
-                # In vain; and of several endpoints, one that takes everything would not say so.
+                # The nonce is used, so broadcasting is pointless, and some endpoints would not report the
+                # error.
                 self._sent_unix_s[slot.current.hash] = self.clock.now_unix_s()
                 self._handle_used_nonce(slot)
                 return False
-            # A node may have forgotten it, or this process never sent it: the same bytes, or others that
-            # pay more, at the same nonce.
+            # The mempool may have dropped it, or this process never sent it. Send it again, with higher fees
+            # if needed.
             self._send(self._repriced(slot))
             return slot.status in UNSENT
         return False
 
     def _repriced(self, slot: Slot) -> Slot:
-        """The slot, with a transaction that pays more where fees outgrew those it has; stored."""
+        """Sign and store a higher-fee replacement if the slot is stuck; return the updated slot."""
         now_unix_s = self.clock.now_unix_s()
         is_stuck = has_elapsed(self.rules.stuck_after_s, slot.intents[0].changed_unix_s, now_unix_s)
         if not is_stuck or slot.sender != self.lane.sender:
@@ -203,10 +232,10 @@ class OutboxProcessor:
         return replace(slot, intents=intents, transactions=(*slot.transactions, transaction))
 
     def _fill_gap(self, mined_nonce: int, waiting: set[int]) -> bool:
-        """Broadcast again what the lane waits for although no intent does.
+        """Rebroadcast transactions that have no intent any more but whose nonce blocks later ones.
 
-        A transaction reverted, its intent was asked for again in another slot, and then a reorganisation took
-        its block away: without it no later nonce can be mined.
+        This happens when a transaction reverts, its intent is retried in another slot, and a reorganisation
+        then removes the first transaction's block.
         """
         for nonce in range(mined_nonce, max(waiting)):
             if nonce in waiting:
@@ -226,7 +255,7 @@ class OutboxProcessor:
         )
 
     def _send(self, slot: Slot) -> None:
-        """Broadcast the stored bytes; the intents are queued again if they can never be mined."""
+        """Broadcast the slot's transaction, or requeue its intents if it can never be mined."""
         now_unix_s = self.clock.now_unix_s()
         self._sent_unix_s[slot.current.hash] = now_unix_s
         try:
@@ -236,7 +265,7 @@ class OutboxProcessor:
             self._handle_used_nonce(slot)
             return
         except ChainError:
-            # Another of the slot's transactions may wait there, and pays more.
+            # Not an error if the mempool holds another transaction of this slot that pays more.
             if not any(self.lane.knows(each.hash) for each in slot.transactions if each != slot.current):
                 raise
         after = {IntentStatus.SIGNED: IntentStatus.SENT, IntentStatus.REORGED: IntentStatus.RESENT}
@@ -251,12 +280,12 @@ class OutboxProcessor:
                 logger.info("%s: sent as %s", describe_intents(sent), slot.current.hash)
 
     def _handle_used_nonce(self, slot: Slot) -> None:
-        """A transaction with the slot's nonce is in a block: one of its own, or another program's."""
+        """Handle a nonce that was mined, by one of the slot's transactions or by another program."""
         if self._settle(slot):
             return
         final = self._final_block()
         if slot.sender != self.lane.sender or final < 0 or self.lane.nonce_at(final) <= slot.nonce:
-            # A reorganisation could bring the nonce back, and the bytes with it.
+            # A reorganisation could still free the nonce and let our transaction be mined.
             logger.warning("nonce %d of %s was taken by another program", slot.nonce, slot.sender)
             return
         logger.warning("nonce %d of %s is lost for good: signed anew", slot.nonce, slot.sender)
@@ -266,7 +295,7 @@ class OutboxProcessor:
             unit[OutboxRepository].delete_transactions(slot.sender, slot.nonce)
 
     def _settle(self, slot: Slot) -> bool:
-        """Note what became of the intents, if one of the slot's transactions was mined; whether one was."""
+        """Store the intents' outcomes if one of the slot's transactions was mined; return whether so."""
         receipts = (self.lane.receipt(each.hash) for each in reversed(slot.transactions))
         if (receipt := next(filter(None, receipts), None)) is None:
             return False
@@ -299,10 +328,10 @@ class OutboxProcessor:
                 logger.info("%s: in block %d", describe_intents(taken), receipt.block_number)
         return True
 
-    # --- what waits
+    # Queued intents
 
     def _start(self, intents: Sequence[Intent]) -> bool:
-        """Sign, store and send intents that may share transactions: as many in each as fit."""
+        """Sign, store and broadcast a group of intents, batching as many per transaction as fit."""
         while intents:
             batch = self._sign(intents)
             if (slot := self._store(batch, intents)) is not None:
@@ -320,12 +349,13 @@ class OutboxProcessor:
             return SignedBatch(self.lane.sign(intent.call, self._next_nonce()), (0,), {})
         except ContractRevertError as error:
             if intent.is_one_shot and self._is_reorganising():
-                # What it builds on, its task for one, may have left the chain and not be back yet.
+                # Something that it depends on, such as its task, may have been reorganised away and not be
+                # back yet.
                 raise _DeferredError(f"{intent.key} is not taken now: {error.reason}") from error
             return SignedBatch(None, (), {0: error.reason})
 
     def _is_reorganising(self) -> bool:
-        """Whether something is coming back, or the last indexed block has left the chain unnoticed."""
+        """Return whether intents await reinclusion, or the last indexed block has left the chain."""
         with self.database.read() as unit:
             if any(slot.status in AWAITING_REINCLUSION for slot in unit[OutboxRepository].open_slots()):
                 return True
@@ -333,7 +363,7 @@ class OutboxProcessor:
         return last is not None and self.reader.block(last.number).hash != last.hash
 
     def _store(self, batch: SignedBatch, intents: Sequence[Intent]) -> Slot | None:
-        """Keep what was signed, and what was refused before it was."""
+        """Store the signed transaction and the refusals; return the new slot, if anything was signed."""
         transaction, now_unix_s = batch.transaction, self.clock.now_unix_s()
         signed = [
             replace(
@@ -350,7 +380,7 @@ class OutboxProcessor:
         ]
         with self.database.write() as unit:
             for index, reason in batch.refused.items():
-                # Nothing was sent, so nothing can change this.
+                # Nothing was sent, so the refusal is final.
                 ended = replace(intents[index], is_final=True, changed_unix_s=now_unix_s)
                 _refuse(unit, ended, reason, IntentStatus.QUEUED)
             if transaction is None:
@@ -360,18 +390,18 @@ class OutboxProcessor:
         return Slot(self.lane.sender, transaction.nonce, tuple(signed), (transaction,))
 
     def _next_nonce(self) -> int:
-        """The nonce after all that were ever signed for: what a reorganisation took away comes back."""
+        """Return a nonce above all signed ones, because reorganised transactions are sent again."""
         with self.database.read() as unit:
             highest = unit[OutboxRepository].highest_nonce(self.lane.sender)
         return self.lane.next_nonce() if highest is None else max(self.lane.next_nonce(), highest + 1)
 
-    # --- what is mined
+    # Mined intents
 
     def _final_block(self) -> int:
         return self.reader.head().number - self.rules.confirmations
 
     def _finalise(self) -> None:
-        """Make final what is deep enough, if its block is still the chain's."""
+        """Mark intents with enough confirmations as final, or as reorganised if their block is gone."""
         with self.database.read() as unit:
             pending = unit[OutboxRepository].to_finalise(self._final_block(), _MAX_FINALISED_PER_PASS)
         # A batch's intents share their receipt.
@@ -417,17 +447,17 @@ def _refuse(unit: UnitOfWork, intent: Intent, reason: str, expected: IntentStatu
 
 
 def _is_batchable(intent: Intent) -> bool:
-    """What did not get through in a batch goes alone, so that its own estimate says why."""
+    """Only first attempts are batched; a retry goes alone so that its gas estimate gives the reason."""
     return isinstance(intent.call, RoundMessageCall) and intent.attempts == 1
 
 
 def _failure_reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
-    """Why a mined transaction had no effect for an intent; empty where only trying alone can tell."""
+    """Return why a mined call had no effect: None if it had, "" if it should be retried alone."""
     assert intent.position is not None, "what is in a slot has a place there"
     if receipt.succeeded:
         return receipt.skipped.get(intent.position)
     may_be_tried_alone = len(slot.intents) > 1 or (
-        # After a reorganisation it may have come back before what it builds on, if that went past the hub.
+        # After a reorganisation it may have been mined before a dependency that the hub did not relay.
         intent.is_one_shot and intent.attempts < MAX_REVERTS
     )
     return "" if may_be_tried_alone else "reverted in its block"
@@ -443,6 +473,6 @@ def _save_failure(unit: UnitOfWork, mined: Intent, expected: IntentStatus, reaso
 
 
 def _split_evenly(total: int, parts: int) -> list[int]:
-    """A total in equal whole parts; the first takes what is left over."""
+    """Split a total into equal integer parts; the first gets the remainder."""
     share, rest = divmod(total, parts)
     return [share + rest, *[share] * (parts - 1)]

@@ -1,4 +1,4 @@
-"""The tables of intents and of signed transactions."""
+"""Database tables of intents and signed transactions."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from orchestrator.database.base import Address, Base, BaseUnits, DigestText, Row
 
 
 class IntentRow(Base):
-    """An intent of the outbox."""
+    """A stored ``Intent``."""
 
     __tablename__ = "outbox"
     __table_args__ = (
@@ -47,7 +47,7 @@ class IntentRow(Base):
 
 
 class TransactionRow(Base):
-    """A transaction that was signed; stored before it was ever sent."""
+    """A signed transaction, stored before its first broadcast."""
 
     __tablename__ = "transactions"
     __table_args__ = (

@@ -1,1 +1,1 @@
-"""What the hub knows of the chain, as versioned documents."""
+"""The projection: the hub's rebuildable copy of contract state, stored as versioned documents."""

@@ -1,6 +1,6 @@
-"""The projection's values as documents: the name of each kind, and the labels by which it is found.
+"""The document kind of each projected type, and the labels that serve as its secondary indexes.
 
-A document's body is its whole dataclass. A field is named here only if something is looked up by it.
+A document's body is its whole dataclass as JSON. A field appears here only if queries filter by it.
 """
 
 from collections.abc import Iterator
@@ -18,34 +18,34 @@ KINDS: dict[type, str] = {
     state.TaskState: "task",
     state.ApprovalState: "approval",
     state.RoundState: "round",
-    # Apart from its round too: a page of one node's results would else read a whole round for each line.
+    # Also stored separately, so that listing a node's results does not load a whole round per row.
     state.ResultState: "result",
 }
 
 
 class Label(StrEnum):
-    """What documents are found by. A document keeps every label that one of its versions had."""
+    """Secondary index keys. A document keeps every label that any of its versions had."""
 
     TASK = "task"
     NODE = "node"
     HAS = "has"
-    """Of a result: "points" or "fault"."""
+    """On results: "points" or "fault"."""
     ACCEPTED = "accepted"
-    """Of a final round: the nodes whose updates are in its aggregate."""
+    """On final rounds: each node whose update is in the aggregate."""
     PROPOSED = "proposed"
-    """Of any round: the nodes whose proposals were opened, and so are public."""
+    """On rounds: each node whose proposal was opened and is therefore public."""
     CLOSED = "closed"
-    """The phase that a round ended in. The values of all labels below are digests."""
+    """On closed rounds: the last phase. The values of all labels below are digests."""
     POLICY = "policy"
     SPEC = "spec"
     ARTIFACT = "artifact"
-    """Every artifact that the chain names; a parent is a genesis or an aggregate."""
+    """Each artifact that the chain references; a parent is an initial adapter or an aggregate."""
     MODEL = "model"
-    """The aggregate of a final round."""
+    """On final rounds: the aggregate."""
 
 
 def extract_labels(value: state.Projected) -> Iterator[tuple[Label, str]]:
-    """What a value is found by beside its key."""
+    """Yield the (label, value) pairs under which a projected value is indexed."""
     match value:
         case state.TaskState():
             yield Label.SPEC, value.terms.spec_digest

@@ -1,9 +1,9 @@
-"""Documents with a version for each block that changed them.
+"""A document store with one version per block that changed a document, so that it can be rewound.
 
-What is preserved:
+Invariants:
 
-* A key has one current version: that without a ``replaced_block``.
-* The rows depend on the chain alone, not on how many blocks were saved at a time.
+* Each key has one current version, whose ``replaced_block`` is NULL.
+* The rows depend only on the chain, not on how many blocks were saved at a time.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -37,7 +37,7 @@ _IS_CURRENT = (DOCUMENTS.c.kind == bindparam("of_kind")) & DOCUMENTS.c.replaced_
 _CURRENT = select(DOCUMENTS.c.body).where(_IS_CURRENT).order_by(DOCUMENTS.c.key)
 _OF_KEYS = _CURRENT.where(DOCUMENTS.c.key.in_(bindparam("keys")))
 _REPLACE = update(DOCUMENTS).where(_IS_CURRENT, DOCUMENTS.c.key == bindparam("of_key"))
-# As text, which both databases take alike: SQLAlchemy has ON CONFLICT only for each of them apart.
+# Raw SQL that works in both databases; SQLAlchemy's ON CONFLICT is specific to each dialect.
 _ADD_VERSION = text(
     "INSERT INTO chain_documents (kind, key, block, replaced_block, body)"
     " VALUES (:kind, :key, :block, :replaced_block, :body) ON CONFLICT (kind, key, block)"
@@ -50,14 +50,17 @@ _ADD_LABEL = text(
 
 
 class DocumentStore:
-    """The documents of one session. Reading one that does not fit its type raises DatabaseUnavailableError."""
+    """Access to the documents within one session.
+
+    Reads raise RecordsUnavailable if a stored document does not match its type.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._in_memory: dict[type, dict[str, Any]] = {}
 
     def keep_in_memory(self, *kinds: type) -> None:
-        """Read all of some kinds in one statement, and answer from that. For a session that only reads."""
+        """Preload all documents of these kinds in one query. Use only in a read-only session."""
         query = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body).order_by(DOCUMENTS.c.key)
         current = DOCUMENTS.c.kind.in_([KINDS[kind] for kind in kinds]) & DOCUMENTS.c.replaced_block.is_(None)
         rows = self._session.execute(query.where(current)).all()
@@ -66,11 +69,11 @@ class DocumentStore:
             self._in_memory[kind] = dict(zip(bodies, _parse(kind, bodies.values()), strict=True))
 
     def get(self, kind: type[Body], key: str) -> Body | None:
-        """The current version of a key."""
+        """Return the current version of a document, or None."""
         return next(iter(self.get_many(kind, [key])), None)
 
     def get_many(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
-        """The current versions of some keys, as far as there are any, by key."""
+        """Return the current versions of those keys that exist, ordered by key."""
         if (cached := self._in_memory.get(kind)) is not None:
             return [cached[key] for key in sorted(cached.keys() & set(keys))]
         return _parse(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
@@ -84,9 +87,14 @@ class DocumentStore:
         after: str = "",
         limit: int | None = None,
     ) -> list[Body]:
-        """Current versions by key: after a key, whose keys begin with the part ``under``, with all labels.
+        """Return the current versions of matching documents, ordered by key.
 
-        A label whose value is None is not asked for.
+        Args:
+            kind: The documents' type.
+            labels: Label values that must all match. Entries whose value is None are ignored.
+            under: A key prefix of whole parts, such as a task's key for its rounds.
+            after: Return only keys greater than this.
+            limit: Maximum number of documents.
         """
         labelled = [
             _keys(kind, label, str(value)).where(_within(LABELS.c.key, under, after))
@@ -103,12 +111,20 @@ class DocumentStore:
         return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def has(self, label: Label, value: str) -> bool:
-        """Whether any document has a label with that value."""
+        """Return whether any document has the label with this value."""
         query = select(LABELS.c.key).filter_by(label=label, value=value).limit(1)
         return self._session.scalar(query) is not None
 
     def newest(self, kind: type[Body], label: Label, value: str, under: str | None, limit: int) -> list[Body]:
-        """The current versions of the documents that got a label last, newest first."""
+        """Return the documents that got a label most recently, newest first.
+
+        Args:
+            kind: The documents' type.
+            label: The label to match.
+            value: The label's value.
+            under: A key prefix of whole parts, or None.
+            limit: Maximum number of documents.
+        """
         keys = _keys(kind, label, value).where(_within(LABELS.c.key, under))
         query = keys.with_only_columns(_body(LABELS.c.key)).order_by(LABELS.c.block.desc(), LABELS.c.key)
         return _parse(kind, self._session.scalars(query.limit(limit), {"of_kind": KINDS[kind]}))
@@ -116,7 +132,16 @@ class DocumentStore:
     def find_newest_page(
         self, kind: type[Body], label: Label, value: str, *, under: str | None, after: str | None, limit: int
     ) -> list[Body]:
-        """A page of the documents with a label, from the last that got it to the first; after a key."""
+        """Return one page of the documents with a label, the most recently labelled first.
+
+        Args:
+            kind: The documents' type.
+            label: The label to match.
+            value: The label's value.
+            under: A key prefix of whole parts, or None.
+            after: The key of the previous page's last document, or None for the first page.
+            limit: The page size.
+        """
         keys = _keys(kind, label, value).add_columns(LABELS.c.block).where(_within(LABELS.c.key, under))
         if after is not None:
             block = keys.with_only_columns(LABELS.c.block).where(LABELS.c.key == after).correlate(None)
@@ -128,25 +153,28 @@ class DocumentStore:
         return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def label_values(self, label: Label, *, under: str) -> frozenset[str]:
-        """A label's values at the keys that begin with a part."""
+        """Return the distinct values of a label among documents with the key prefix ``under``."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
     def list_labels(
         self, *labels: Label, values: Collection[str] | None = None
     ) -> list[tuple[str, str, str]]:
-        """Return label, key and value of some labels, optionally only with some values; reads no document."""
+        """Return (label, key, value) rows, optionally only for some values, without loading documents."""
         query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(LABELS.c.label.in_(labels))
         query = query if values is None else query.where(LABELS.c.value.in_(values))
         return [(label, key, value) for label, key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
-        """How many documents have a label, by its value."""
+        """Return the number of documents for each value of a label."""
         query = select(LABELS.c.value, func.count()).where(LABELS.c.label == label).group_by(LABELS.c.value)
         return {value: int(count) for value, count in self._session.execute(query)}
 
     def save(self, states: Iterable[Projected]) -> None:
-        """Add versions, oldest first and none older than the current one; of one block the last counts."""
+        """Add new versions, given oldest first and none older than the current one.
+
+        Of several versions of a document in the same block, only the last is stored.
+        """
         bodies: dict[tuple[str, str], dict[int, object]] = {}
         labels: dict[tuple[str, str, str, str], int] = {}
         for state in states:
@@ -172,7 +200,7 @@ class DocumentStore:
                 self._session.execute(statement, rows)
 
     def rewind(self, block: int) -> None:
-        """Go back to the end of a block, which is not below what was pruned."""
+        """Restore the state at the end of a block, which must not be older than the last pruning."""
         for table in (DOCUMENTS, LABELS):
             self._session.execute(delete(table).where(table.c.block > block))
         self._session.execute(
@@ -180,7 +208,7 @@ class DocumentStore:
         )
 
     def prune(self, block: int) -> None:
-        """Forget the versions that only a rewind to below that block would need."""
+        """Delete the versions that only a rewind to before this block would need."""
         self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
 
 
@@ -189,12 +217,13 @@ def _keys(kind: type, label: Label, value: str) -> Select[Any]:
 
 
 def _body(key: ColumnElement[str]) -> ColumnElement[Any]:
-    # No join: without statistics, as after a rebuild, PostgreSQL compares each key with each document.
+    # A subquery, not a join: without statistics, as after a rebuild, PostgreSQL would compare every key with
+    # every document.
     return select(DOCUMENTS.c.body).where(_IS_CURRENT, DOCUMENTS.c.key == key).scalar_subquery()
 
 
 def _within(key: ColumnElement[str], under: str | None, after: str = "") -> ColumnElement[bool]:
-    # A range, because LIKE would not use the index: "0" is the character after "/".
+    # A range, because LIKE would not use the index. "0" is the character after "/".
     return key > after if under is None else (key > max(after, f"{under}/")) & (key < f"{under}0")
 
 

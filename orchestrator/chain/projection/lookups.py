@@ -1,4 +1,4 @@
-"""What the chain must have for a request to make sense."""
+"""Projection lookups that raise NotFound, for use in request handlers."""
 
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
@@ -8,7 +8,7 @@ from orchestrator.database import UnitOfWork
 
 
 def require_task(unit: UnitOfWork, task: int) -> TaskState:
-    """A task as projected. Raises NotFound."""
+    """Return a task from the projection, or raise NotFound."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
         raise NotFoundError(f"the chain has no task {task}")
@@ -16,7 +16,16 @@ def require_task(unit: UnitOfWork, task: int) -> TaskState:
 
 
 def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
-    """A round as projected. Raises NotFound."""
+    """Return a round from the projection.
+
+    Args:
+        unit: The unit of work.
+        task: The task's number.
+        round_number: The round's number within the task.
+
+    Raises:
+        NotFound: The round does not exist.
+    """
     state = unit[ProjectionRepository].round(task, round_number)
     if state is None:
         raise NotFoundError(f"task {task} has no round {round_number}")
@@ -24,7 +33,7 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
 
 
 def require_node(unit: UnitOfWork, node: str) -> NodeState:
-    """A node as projected. Raises NotFound."""
+    """Return a node from the projection, or raise NotFound if it was never admitted."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
         raise NotFoundError(f"node {node} was never admitted", code="unknown_node")
@@ -32,6 +41,6 @@ def require_node(unit: UnitOfWork, node: str) -> NodeState:
 
 
 def chain_time_unix_s(unit: UnitOfWork, clock: Clock) -> int:
-    """The newest indexed block's time: deadlines are the chain's, not this machine's."""
+    """Return the last indexed block's time, by which deadlines are judged; local time if none."""
     last = unit[ProjectionRepository].last_block()
     return clock.now_unix_s() if last is None else last.timestamp_unix_s

@@ -1,4 +1,4 @@
-"""Display names of nodes and tasks. The chain has none, so a rebuild leaves them as they are."""
+"""Display names of nodes and tasks. They are not on chain, so a projection rebuild keeps them."""
 
 from collections.abc import Collection
 
@@ -10,38 +10,38 @@ from orchestrator.database.base import Address
 
 
 class NameRepository(Repository):
-    """Display names of nodes and tasks."""
+    """Display names, keyed by subject: a node's address or a task spec's digest."""
 
     _in_memory: dict[str, str] | None = None
 
     def keep_in_memory(self) -> None:
-        """All names cost one statement from now on. For a unit that only reads."""
+        """Preload all names in one query. Use only in a read-only unit of work."""
         self._in_memory = self._read()
 
     def names(self) -> dict[str, str]:
-        """Name by node address."""
+        """Return the names of all nodes, by address."""
         found = self._read(func.length(NameRow.subject) == Address.length)
         return {subject: name for subject, name in found.items() if len(subject) == Address.length}
 
     def get_names(self, subjects: Collection[str]) -> dict[str, str]:
-        """The names of some nodes and specs, as far as they have one."""
+        """Return the names of those node addresses and spec digests that have one."""
         found = self._read(NameRow.subject.in_(subjects))
         return {subject: found[subject] for subject in subjects if subject in found}
 
     def get_task_name(self, spec_digest: str) -> str | None:
-        """The name of the task with that spec."""
+        """Return the name of the task with this spec, or None."""
         return self.get_names([spec_digest]).get(spec_digest)
 
     def _read(self, *conditions: ColumnElement[bool]) -> dict[str, str]:
-        """At least those that meet the conditions."""
+        """Return the matching names, or all names if they were preloaded."""
         if self._in_memory is not None:
             return self._in_memory
         return dict(self._session.execute(select(NameRow.subject, NameRow.name).where(*conditions)).all())
 
     def set_name(self, subject: str, name: str) -> None:
-        """Name a node by its address, or a task by its spec's digest."""
+        """Set the name of a node address or a spec digest."""
         self._session.merge(NameRow(subject=subject, name=name))
 
     def remove(self, subject: str) -> None:
-        """Forget a name."""
+        """Delete the name of a node address or a spec digest."""
         self._session.execute(delete(NameRow).filter_by(subject=subject))

@@ -1,4 +1,4 @@
-"""The projection's tables, row by row: read in one order from every database, compared, and replaced."""
+"""Row-level export, import and comparison of projections, in the same order on every database."""
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
@@ -17,21 +17,21 @@ _ROWS_PER_BATCH = 500
 
 @dataclass(frozen=True)
 class ProjectionRow:
-    """A row of one of the projection's tables; ``table_index`` is the table's among them."""
+    """A row of a projection table; ``table_index`` is the table's index in ``PROJECTION_TABLES``."""
 
     table_index: int
     table: str
     key: tuple[tuple[str, int | str], ...]
-    """The columns that name it, and what they hold."""
+    """The primary key, as (column, value) pairs."""
     values: Mapping[str, object]
-    """All its columns, those of the key too."""
+    """All columns, including the key's."""
 
     def __str__(self) -> str:
         return ", ".join([self.table, *(f"{column} {value}" for column, value in self.key)])
 
 
 def read_rows(session: Session) -> Iterator[ProjectionRow]:
-    """All rows, by table and key."""
+    """Iterate over all rows of the projection, ordered by table and key."""
     for table_index, table in enumerate(PROJECTION_TABLES):
         keys = list(table.primary_key)
         query = select(table).order_by(*(_in_order(session, key) for key in keys))
@@ -43,7 +43,7 @@ def read_rows(session: Session) -> Iterator[ProjectionRow]:
 
 
 def insert_rows(session: Session, rows: Iterable[ProjectionRow]) -> None:
-    """Add rows to empty tables, in the order of ``read_rows``."""
+    """Insert rows, ordered as by ``read_rows``, into the empty projection tables."""
     for table_index, of_table in groupby(rows, key=lambda row: row.table_index):
         while some := [dict(row.values) for row in islice(of_table, _ROWS_PER_BATCH)]:
             session.execute(insert(PROJECTION_TABLES[table_index]), some)
@@ -54,7 +54,12 @@ def _in_order(session: Session, column: Column[Any]) -> ColumnElement[Any]:
 
 
 def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[ProjectionRow]) -> str | None:
-    """Where two projections part, for people; both give their rows by table and key, in ascending order."""
+    """Describe the first difference between two projections, or return None if they are equal.
+
+    Args:
+        stored: The hub's rows, ordered as by ``read_rows``.
+        chain: The rows freshly derived from the chain, in the same order.
+    """
     for ours, theirs in zip_longest(stored, chain):
         if ours == theirs:
             continue
@@ -71,7 +76,7 @@ def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[Projection
 
 
 def _with_fields(row: ProjectionRow) -> dict[str, object]:
-    """A row's columns, after the fields of its document if it has one: a whole round is too long to show."""
+    """Return a row's document fields before its columns, so that a difference names one field."""
     try:
         return {**json.loads(str(row.values.get("body", "{}"))), **row.values}
     except (ValueError, TypeError):

@@ -1,7 +1,7 @@
-"""The projection as a machine: events in, new versions of values out.
+"""The projection's reducer: a pure state machine from contract events to new state versions.
 
-It reads no clock: time is the time of the event's block. An event at or before the last one changes nothing,
-so replaying a log is harmless. A phase never moves back.
+It reads no clock; time comes from each event's block. An event at or before the last applied one is ignored,
+so replaying a log is harmless. A round's phase never moves backwards.
 """
 
 from collections.abc import Iterable, Mapping
@@ -33,7 +33,7 @@ from orchestrator.chain.projection.state import (
 )
 
 MAX_FUNDERS = 64
-"""Of one task, whom the hub remembers and has refunded: anyone may fund, with any amount."""
+"""How many funders per task the hub tracks and refunds; anyone can fund a task with any amount."""
 
 State = TypeVar("State", bound=Projected)
 Entry = TypeVar("Entry", ProposalState, VoteState, AttestationState, ResultState)
@@ -41,18 +41,25 @@ Key = TypeVar("Key")
 
 
 class StateLoader(Protocol):
-    """Reads the projection as it was before the first event."""
+    """Loads stored values as they were before the first applied event."""
 
     def __call__(self, kind: type[State], keys: Iterable[str], /) -> list[State]:
-        """The values of some keys, as far as there are any."""
+        """Return the values that exist for these keys."""
 
 
 class ImpossibleEventError(ValueError):
-    """An event speaks of something that no earlier event created."""
+    """An event refers to something that no earlier event created."""
 
 
 class Ledger:
-    """The stored projection and what events changed of it since; ``versions`` are those, oldest first."""
+    """Applies contract events in memory on top of the stored projection.
+
+    Args:
+        stored: Loads the stored values; by default the projection is empty.
+
+    Attributes:
+        versions: All new versions produced so far, oldest first.
+    """
 
     def __init__(self, stored: StateLoader = lambda *_: []) -> None:
         self.versions: list[Projected] = []
@@ -61,19 +68,27 @@ class Ledger:
         self._block, self._log_index = -1, -1
 
     def find(self, kind: type[State], *key: int | str) -> State | None:
-        """A value as it is now; None when there is none."""
+        """Return the current value of this type with the given key parts, or None."""
         self._load(kind, [build_key(*key)])
         return self._current.get((kind, build_key(*key)))
 
     def get(self, kind: type[State], *key: int | str) -> State:
-        """A value as it is now. Raises ImpossibleEvent when there is none."""
+        """Return the current value like ``find``, but raise ImpossibleEventError if there is none."""
         state = self.find(kind, *key)
         if state is None:
             raise ImpossibleEventError(f"no event created the {kind.__name__} {build_key(*key)}")
         return state
 
     def apply(self, indexed: IndexedEvent, now_unix_s: int) -> None:
-        """Take in an event of a block of that time. Raises ImpossibleEvent."""
+        """Apply one contract event.
+
+        Args:
+            indexed: The event and its position on the chain.
+            now_unix_s: The timestamp of its block.
+
+        Raises:
+            ImpossibleEventError: The event refers to something that does not exist.
+        """
         if (indexed.block_number, indexed.log_index) <= (self._block, self._log_index):
             return
         self._block, self._log_index = indexed.block_number, indexed.log_index
@@ -180,7 +195,7 @@ class Ledger:
                 self._put(_round_after(state, event, now_unix_s))
 
     def _settle(self, state: RoundState, event: events.Settled) -> None:
-        # One question for all of them.
+        # Load all nodes in one query.
         self._load(NodeState, map(build_key, event.nodes))
         results = tuple(
             self._put(
@@ -218,7 +233,7 @@ class Ledger:
 
 
 def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) -> RoundState:
-    """A round after an event that concerns nothing else."""
+    """Return a round's state after an event that affects only this round."""
     match event:
         case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
             phases = (*state.phases, PhaseStart(phase, now_unix_s))
@@ -273,7 +288,7 @@ def _treasury_after(money: TreasuryState, event: events.TreasuryEvent) -> Treasu
 
 
 def _upsert(entries: tuple[Entry, ...], entry: Entry) -> tuple[Entry, ...]:
-    """The entries, ascending by node, with this one in place of any other of its node."""
+    """Insert or replace a node's entry, keeping the entries sorted by node."""
     by_node = {each.node.lower(): each for each in entries} | {entry.node.lower(): entry}
     return tuple(by_node[node] for node in sorted(by_node))
 

@@ -1,8 +1,8 @@
-"""What the hub knows of the chain, as values: the council, nodes, tasks and rounds.
+"""The projection's immutable values: council, nodes, groups, tasks, rounds and results.
 
-Projected from events alone; ``changed_block`` is the block of the last event that changed a value: what is
-shown of it is final when that block is. Addresses are checksummed, digests 0x text, amounts base units of the
-token, points the contract's units, times unix seconds of blocks.
+All are derived from contract events alone. ``changed_block`` is the block of the last event that changed a
+value, and the value is final when that block is. Addresses are checksummed, digests are 0x-prefixed hex,
+amounts are in the token's base units, points are in the contract's units, and times are block timestamps.
 """
 
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from contracts.protocol.terms import Terms
 
 @dataclass(frozen=True)
 class CouncilState:
-    """Whose signatures make an order, how many it takes, and the account that may request rounds."""
+    """The council's members, its signature threshold, and the helper that may request rounds."""
 
     members: tuple[str, ...] = ()
     threshold: int = 0
@@ -25,7 +25,7 @@ class CouncilState:
 
 @dataclass(frozen=True)
 class ExecutedAction:
-    """An order that the council's contract carried out, whoever sent it."""
+    """A governance action that the Council contract executed, whoever sent the transaction."""
 
     digest: str
     signers: tuple[str, ...]
@@ -34,7 +34,7 @@ class ExecutedAction:
 
 @dataclass(frozen=True)
 class NodeState:
-    """A network's node. The nonces are the next that its messages must carry."""
+    """A network's node. The nonces are those that its next messages to each contract must use."""
 
     node: str
     signer: str
@@ -74,23 +74,23 @@ class ConsentState:
 
 @dataclass(frozen=True)
 class TreasuryState:
-    """A task's money; all is zero for a task without any."""
+    """A task's funds in the treasury; all zero for an unfunded task."""
 
     funded: int = 0
     refunded: int = 0
     waived: int = 0
     rounds_booked: int = 0
     funders: Mapping[str, int] = field(default_factory=dict)
-    """What each of the first funders put in, until it is refunded."""
+    """The contribution of each of the first ``MAX_FUNDERS`` funders, until it is refunded."""
     collateral: Mapping[str, int] = field(default_factory=dict)
-    """What is held, by node."""
+    """Collateral currently held, by node."""
     claimed: Mapping[int, int] = field(default_factory=dict)
-    """What was paid for points, by group."""
+    """Amount paid out for points, by group."""
 
 
 @dataclass(frozen=True)
 class TaskState:
-    """A task; ``parent_digest`` is what its next round starts from; an aborted round is not played."""
+    """A task. Its next round starts from ``parent_digest``; ``rounds_played`` excludes aborted rounds."""
 
     task: int
     terms: Terms
@@ -104,29 +104,29 @@ class TaskState:
     is_cancelled: bool = False
     approved: tuple[str, ...] = ()
     points: Mapping[int, int] = field(default_factory=dict)
-    """The balances, by group."""
+    """Point balances by group."""
     treasury: TreasuryState = TreasuryState()
     changed_block: int = 0
 
     @property
     def is_over(self) -> bool:
-        """Whether it has ended: played out, cancelled or expired."""
+        """Whether the task has ended: completed, cancelled or expired."""
         return self.ended_unix_s is not None
 
     @property
     def has_open_round(self) -> bool:
-        """Whether the last requested round is not closed."""
+        """Whether the last requested round is still open."""
         return self.rounds_requested > self.rounds_closed
 
     @property
     def may_open_rounds(self) -> bool:
-        """Whether another round may be requested, once none is open."""
+        """Whether the task is active, meaning not paused, cancelled or ended."""
         return not (self.is_paused or self.is_cancelled or self.is_over)
 
 
 @dataclass(frozen=True)
 class ApprovalState:
-    """A node's last approval of a task; whether it stands, the task says."""
+    """A node's latest approval of a task. It is in force only if ``TaskState.approved`` lists the node."""
 
     task: int
     node: str
@@ -138,7 +138,7 @@ class ApprovalState:
 
 @dataclass(frozen=True)
 class PhaseStart:
-    """When a phase began, by its block's time."""
+    """The block time at which a phase began."""
 
     phase: Phase
     started_unix_s: int
@@ -166,7 +166,7 @@ class VoteState:
 
 @dataclass(frozen=True)
 class AttestationState:
-    """One voter's word on the aggregate."""
+    """One voter's attestation: the aggregate's digest and its score."""
 
     node: str
     aggregate_digest: str
@@ -175,7 +175,7 @@ class AttestationState:
 
 @dataclass(frozen=True)
 class Fine:
-    """What the treasury set aside for a fault; the council may waive it before ``appeal_until_unix_s``."""
+    """Collateral withheld for a fault. The council may waive it before ``appeal_until_unix_s``."""
 
     amount: int
     appeal_until_unix_s: int
@@ -184,9 +184,9 @@ class Fine:
 
 @dataclass(frozen=True)
 class ResultState:
-    """What a closed round brought a node: points for its group, a fault, or both.
+    """A node's outcome in a closed round: points for its group, a fault, or both.
 
-    ``fine`` is None without money, and until the round is booked.
+    ``fine`` is None for an unfunded task, and until the round is booked in the treasury.
     """
 
     task: int
@@ -202,7 +202,7 @@ class ResultState:
 
 @dataclass(frozen=True)
 class RoundState:
-    """One round; proposers and voters are in the order of the draw, all other lists ascend by node."""
+    """One round. Proposers and voters are in draw order; all other lists are sorted by node."""
 
     task: int
     round: int
@@ -217,7 +217,7 @@ class RoundState:
     proposers: tuple[str, ...] = ()
     voters: tuple[str, ...] = ()
     seals: Mapping[str, str] = field(default_factory=dict)
-    """By node, opened or not."""
+    """The seal of each proposer, opened or not."""
     proposals: tuple[ProposalState, ...] = ()
     votes: tuple[VoteState, ...] = ()
     attestations: tuple[AttestationState, ...] = ()
@@ -226,25 +226,25 @@ class RoundState:
 
     @property
     def drawn(self) -> tuple[str, ...]:
-        """Proposers and voters, each once."""
+        """All proposers and voters, without duplicates."""
         return tuple(dict.fromkeys((*self.proposers, *self.voters)))
 
     @property
     def last_open_phase(self) -> Phase:
-        """The last phase that the round was in before it closed, or is in."""
+        """The current phase, or for a closed round the phase before it closed."""
         return max((start.phase for start in self.phases if not start.phase.closed), default=Phase.REQUESTED)
 
     @property
     def closed_unix_s(self) -> int | None:
-        """When it closed; None while it is open."""
+        """When the round closed, or None while it is open."""
         return self.phases[-1].started_unix_s if self.phase.closed else None
 
     def get_vote(self, node: str) -> VoteState | None:
-        """The node's vote, if it committed to one."""
+        """Return the node's vote, or None if it has not committed."""
         return next((vote for vote in self.votes if vote.node == node), None)
 
     def submitters(self, phase: Phase) -> set[str]:
-        """Who has handed in what a phase asks for."""
+        """Return the nodes whose message for the given phase is on chain."""
         match phase:
             case Phase.TRAINING:
                 return set(self.seals)
@@ -258,15 +258,15 @@ class RoundState:
                 return {attestation.node for attestation in self.attestations}
 
     def missing(self, phase: Phase) -> tuple[str, ...]:
-        """Who was asked in a phase and has handed nothing in, in the order of the draw."""
+        """Return the nodes that owe a message in the given phase, in draw order."""
         drawn = self.proposers if phase <= Phase.OPENING else self.voters
-        # Only who sealed can open, and only who committed can reveal.
+        # Only a node that sealed can open, and only one that committed can reveal.
         asked = self.submitters(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
         owing = asked - self.submitters(phase)
         return tuple(node for node in drawn if node in owing)
 
     def phase_seconds(self, now_unix_s: int) -> dict[str, int]:
-        """Seconds that each phase took, the present one up to ``now_unix_s``; by label, in order."""
+        """Return each phase's duration in seconds by label, counting the current one up to now."""
         ends = [start.started_unix_s for start in self.phases[1:]] + [now_unix_s]
         return {
             start.phase.label: max(0, end_unix_s - start.started_unix_s)
@@ -286,16 +286,16 @@ Projected = (
     | RoundState
     | ResultState
 )
-"""What the projection stores, each as a whole."""
+"""The types that the projection stores as documents."""
 
 
 def build_key(*parts: int | str) -> str:
-    """Numbers and addresses as text that sorts as they do."""
+    """Join numbers and addresses into a document key that sorts in the same order as its parts."""
     return "/".join(f"{part:010}" if isinstance(part, int) else part.lower() for part in parts)
 
 
 def build_state_key(state: Projected) -> str:
-    """What tells a value from the others of its type."""
+    """Return the key that identifies a value among the documents of its type."""
     match state:
         case CouncilState():
             return build_key()

@@ -1,11 +1,11 @@
-"""The tables of the projection. They hold nothing that the chain could not tell again."""
+"""Database tables of the projection, which can be rebuilt from the chain, and of display names."""
 
 from sqlalchemy import BigInteger, Column, Index, String, Table, Text, text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from orchestrator.database.base import Base, DigestText
 
-# Lists are paged by key, and PostgreSQL would order text by the language of its operator.
+# Lists are paged by key, so PostgreSQL must sort bytewise and not by the server's locale.
 _Key = String(100).with_variant(String(100, collation="C"), "postgresql")
 _CURRENT, _REPLACED = text("replaced_block IS NULL"), text("replaced_block IS NOT NULL")
 
@@ -49,7 +49,7 @@ DOCUMENTS = Table(
         "ix_chain_documents_replaced", "replaced_block", sqlite_where=_REPLACED, postgresql_where=_REPLACED
     ),
 )
-"""A document's JSON from the end of ``block`` on, until ``replaced_block`` brought its next version."""
+"""Document versions: the JSON that is valid from the end of ``block`` until ``replaced_block``."""
 
 LABELS = Table(
     "chain_labels",
@@ -61,13 +61,13 @@ LABELS = Table(
     Column("block", BigInteger, nullable=False, index=True),
     Index("ix_chain_labels_key", "label", "key"),
 )
-"""What a document is found by beside its key, from ``block`` on."""
+"""The documents' secondary index; each label applies from ``block`` on."""
 
 PROJECTION_TABLES = (CURSOR, BLOCKS, DOCUMENTS, LABELS)
 
 
 class NameRow(Base):
-    """The display name of a node, by its address, or of a task, by its spec's digest."""
+    """The display name of a node (keyed by address) or of a task (keyed by spec digest)."""
 
     __tablename__ = "names"
 

@@ -1,1 +1,1 @@
-"""RPC endpoints, held against one another."""
+"""RPC health checks, which compare the configured endpoints with one another."""

@@ -1,4 +1,4 @@
-"""RPC endpoints held against one another: which of them lags, lies or is silent."""
+"""Pure rules that find unreachable, lagging and inconsistent RPC endpoints."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -7,12 +7,12 @@ from collegium.chain.errors import ChainError, RpcRateLimitError
 from orchestrator.chain.rpc_health.tables import EndpointHealth
 
 MAX_LAG_BLOCKS = 5
-"""Blocks that one endpoint may be behind another: they hear of a new one at different times."""
+"""How far an endpoint may be behind another, since new blocks reach them at different times."""
 
 
 @dataclass(frozen=True)
 class EndpointProbe:
-    """What an endpoint said; ``block_digests`` of blocks that all the others have, and that are final."""
+    """One endpoint's responses. ``block_digests`` covers final blocks that all endpoints have."""
 
     name: str
     chain_id: int | None = None
@@ -24,7 +24,13 @@ class EndpointProbe:
 def assess_endpoints(
     probes: Sequence[EndpointProbe], chain_id: int, now_unix_s: int
 ) -> tuple[EndpointHealth, ...]:
-    """What is wrong with each endpoint."""
+    """Compare the probes and return each endpoint's health, in the same order.
+
+    Args:
+        probes: One probe per endpoint.
+        chain_id: The chain that the endpoints must serve.
+        now_unix_s: The time of the check.
+    """
     heads = [each.head for each in probes if each.chain_id == chain_id and each.head is not None]
     disputed = first_dispute(probes)
     results = []
@@ -40,7 +46,7 @@ def assess_endpoints(
 
 
 def first_dispute(probes: Sequence[EndpointProbe]) -> int | None:
-    """The lowest block on which two endpoints differ."""
+    """Return the lowest block on which two endpoints disagree, or None."""
     digests_by_block: dict[int, set[str]] = {}
     for each in probes:
         for number, digest in each.block_digests.items():
@@ -64,7 +70,10 @@ def _own_fault(probe: EndpointProbe, chain_id: int, highest: int) -> str | None:
 
 
 def split_by_severity(results: Sequence[EndpointHealth]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """What stands in the way of work, and what an operator should know."""
+    """Return the fault messages as (errors, warnings).
+
+    A fault is an error if endpoints contradict each other, or if no endpoint is healthy.
+    """
     faulty = [each for each in results if each.fault is not None]
     critical = [each for each in faulty if each.is_disputed or len(faulty) == len(results)]
     return (

@@ -1,4 +1,4 @@
-"""What one RPC endpoint says of the chain, so that it can be held against what another says."""
+"""Per-block digests from a single RPC endpoint, for comparison with other endpoints."""
 
 import hashlib
 import json
@@ -12,31 +12,47 @@ from contracts.protocol.events import emitter_addresses
 
 _HEADER_FIELDS = ("hash", "parentHash", "stateRoot", "receiptsRoot", "logsBloom", "timestamp")
 _LOG_FIELDS = ("address", "topics", "data", "transactionHash")
-"""Not its index: some of a chain's programs count the logs of its system, and some do not."""
+"""The log index is omitted, because chain clients differ in whether they count system logs."""
 
 
 class MonitoredEndpoint:
-    """One RPC endpoint, asked by itself. Every method may raise ChainError."""
+    """One RPC endpoint, queried without failover.
+
+    Args:
+        name: The endpoint's name in messages.
+        rpc: A client for only this endpoint.
+        deployment: The contracts whose logs are compared.
+    """
 
     def __init__(self, name: str, rpc: Rpc, deployment: Deployment) -> None:
         self.name, self.rpc, self._addresses = name, rpc, emitter_addresses(deployment)
 
     def block_digests(self, first_block: int, last_block: int) -> dict[int, str]:
-        """For every block of a range, a digest of its header and of our contracts' logs in it."""
+        """Return a digest of the header and our contracts' logs for each block in an inclusive range.
+
+        Raises:
+            ChainError: The headers cannot be read, or the endpoint's quota is used up.
+        """
         headers = self.rpc.headers(range(first_block, last_block + 1))
         try:
             logs = fetch_block_logs(self.rpc, self._addresses, headers)
         except RpcRateLimitError:
             raise
         except ChainError:
-            logs = []  # It lacks the logs of blocks that it named itself: that contradicts who has them.
+            logs = []  # Missing logs for its own blocks must show up as a mismatch with other endpoints.
         return {number: _digest(header, logs) for number, header in enumerate(headers, first_block)}
 
 
 def open_monitored_endpoints(
     endpoints: EndpointPool, deployment: Deployment, *, timeout_s: float
 ) -> list[MonitoredEndpoint]:
-    """Every endpoint by itself. Opening does no network I/O."""
+    """Create a separate client for each endpoint, without any network I/O.
+
+    Args:
+        endpoints: The configured RPC endpoints.
+        deployment: The contracts whose logs are compared.
+        timeout_s: Timeout of each request.
+    """
     pairs = zip(endpoints.names, endpoints.all, strict=True)
     return [
         MonitoredEndpoint(name, Rpc(EndpointPool([each]), timeout_s=timeout_s), deployment)

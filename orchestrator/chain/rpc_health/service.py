@@ -1,4 +1,4 @@
-"""Holds the RPC endpoints against one another, notes what is wrong, and has the sound ones asked first."""
+"""The periodic RPC health check: compares endpoints, stores faults and deprioritises faulty ones."""
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
@@ -16,14 +16,23 @@ from orchestrator.database import Database
 
 CHECK_INTERVAL_S = 10
 _MAX_BLOCKS = 50
-"""Compared in one look, the newest when there are more."""
+"""Maximum number of blocks compared per check; the newest are chosen."""
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass
 class RpcHealthCheck:
-    """The endpoints of the chain ``chain_id``; ``avoid`` is told which of them to ask last."""
+    """Checks that the RPC endpoints are reachable, current and consistent with one another.
+
+    Args:
+        database: Stores the results.
+        clock: Time source.
+        endpoints: The endpoints to check.
+        chain_id: The chain that they must serve.
+        confirmations: Only blocks at least this deep are compared.
+        avoid: Receives the names of the faulty endpoints, which failover should try last.
+    """
 
     database: Database
     clock: Clock
@@ -37,10 +46,10 @@ class RpcHealthCheck:
     _logged_faults: dict[str, str | None] = field(default_factory=dict, init=False)
 
     def run_once(self) -> None:
-        """Look at all endpoints, if it is time to."""
+        """Check all endpoints, at most once every ``CHECK_INTERVAL_S``."""
         now_unix_s = self.clock.now_unix_s()
         last = self._checked_unix_s
-        # Also when the clock was set back.
+        # A clock that was set back also triggers a check.
         if last is not None and last <= now_unix_s < last + CHECK_INTERVAL_S:
             return
         self._checked_unix_s = now_unix_s
@@ -68,7 +77,7 @@ class RpcHealthCheck:
             for endpoint, each in pairs
         ]
         dispute = first_dispute(found)
-        # What they differ on is looked at again until they agree.
+        # A disputed block is compared again until the endpoints agree.
         self._agreed_to = last if dispute is None else dispute - 1
         return found
 

@@ -1,4 +1,4 @@
-"""The table of what was found out about the RPC endpoints."""
+"""The database table of RPC health check results."""
 
 from sqlalchemy import String, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
@@ -7,9 +7,11 @@ from orchestrator.database.base import Record
 
 
 class EndpointHealth(Record):
-    """An endpoint when it was last looked at; ``fault`` is a sentence, None when nothing is wrong.
+    """The result of an endpoint's latest health check.
 
-    ``is_disputed``: it contradicts another on a final block, and nobody here can say which of them is right.
+    Attributes:
+        fault: A description of the problem, or None if the endpoint is healthy.
+        is_disputed: It contradicts another endpoint on a final block, and the hub cannot tell which is right.
     """
 
     __tablename__ = "rpc_endpoint_health"
@@ -23,5 +25,5 @@ class EndpointHealth(Record):
 
 
 def load_endpoint_health(unit: Session) -> tuple[EndpointHealth, ...]:
-    """Every endpoint that was looked at, in their order."""
+    """Return the latest result of every endpoint, in configuration order."""
     return tuple(unit.scalars(select(EndpointHealth).order_by(EndpointHealth.position)))

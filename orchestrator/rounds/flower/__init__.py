@@ -1,1 +1,1 @@
-"""Coordinators as Flower runs, and the nodes' keys at the SuperLink."""
+"""Starting and monitoring round coordinators as Flower runs, and registering nodes' Flower keys."""

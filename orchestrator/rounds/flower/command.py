@@ -1,6 +1,6 @@
-"""The ``flwr`` command, which is Flower's public interface for services.
+"""Wrapper around the ``flwr`` command, Flower's public interface to a SuperLink.
 
-Each call is a process of its own (about two seconds of CPU).
+Each call starts a process and costs about two seconds of CPU time.
 """
 
 import json
@@ -18,15 +18,24 @@ _QUOTED_CHARACTERS = 300
 _IN_USE = "Public key already in use"
 TIMEOUT_S = 600.0
 CONNECTION = "collegium"
-"""The SuperLink's name in the config.toml of Flower's folder."""
+"""The name of the SuperLink connection in Flower's ``config.toml``."""
 APP_FOLDER = Path(__file__).parents[3] / "tier_global" / "app"
 
 
 def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
-    """What ``flwr`` answers, run beside this interpreter with FLWR_HOME ``home``. Raises FlowerError."""
+    """Run the ``flwr`` command of this Python environment and return its JSON output.
+
+    Args:
+        home: The value of ``FLWR_HOME``.
+        timeout_s: Time after which the command is killed.
+        *arguments: The subcommand and its arguments.
+
+    Raises:
+        FlowerError: The command cannot be started, timed out or reported a failure.
+    """
     command = [str(Path(sys.executable).with_name("flwr")), *arguments, "--format", "json"]
     try:
-        # A session of its own, so that Ctrl-C in a terminal does not cut a submission in half.
+        # A separate session keeps Ctrl-C in a terminal from interrupting a submission.
         done = subprocess.run(
             command,
             capture_output=True,
@@ -44,7 +53,19 @@ def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
 
 
 def register_node(home: Path, node: str, public_key: str) -> bool:
-    """Have a SuperLink let a key in as ``node``; whether it was not in already. Raises FlowerError."""
+    """Register a node's Flower key at the SuperLink.
+
+    Args:
+        home: The value of ``FLWR_HOME``.
+        node: The node's address, which becomes its name in Flower.
+        public_key: The key in OpenSSH format.
+
+    Returns:
+        False if the key was already registered.
+
+    Raises:
+        FlowerError: The registration failed.
+    """
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder) / "flower.pub"
         file.write_text(public_key + "\n")
@@ -58,7 +79,7 @@ def register_node(home: Path, node: str, public_key: str) -> bool:
 
 
 def unregister_node(home: Path, number: int) -> None:
-    """Have a SuperLink let the key with its number in no more. Raises FlowerError."""
+    """Unregister the node whose Flower node ID is ``number``; raise FlowerError on failure."""
     run_flwr(home, TIMEOUT_S, "supernode", "unregister", str(number), CONNECTION)
 
 
@@ -76,7 +97,7 @@ def _parse_output(subcommand: str, done: subprocess.CompletedProcess[bytes]) -> 
     text = done.stdout.decode(errors="replace")
     start = text.find("{")
     try:
-        # Some notes may precede the JSON.
+        # Flower may print notices before the JSON.
         result = json.loads(text[start:]) if start >= 0 else None
     except json.JSONDecodeError:
         result = None
@@ -91,5 +112,5 @@ def _parse_output(subcommand: str, done: subprocess.CompletedProcess[bytes]) -> 
 
 
 def summarize_output(text: str) -> str:
-    """The beginning of what a command said, on one line."""
+    """Return the start of a command's output on one line, for use in error messages."""
     return " ".join(text.split())[:_QUOTED_CHARACTERS]

@@ -1,8 +1,8 @@
-"""Starts the coordinator of a round as a Flower run and follows it.
+"""Starts each round's coordinator as a Flower run and polls its status.
 
-Flower's command takes seconds, so both happen on a thread of their own and never hold up the chain's work. A
-worker that is killed while it submits cannot know whether the run began: the round gets another coordinator
-then, which is harmless, because nodes answer from their records.
+The ``flwr`` command takes seconds, so it runs on a background thread and never delays chain work. A worker
+that is killed during a submission cannot know whether the run started. The round then gets a second
+coordinator, which is harmless because nodes repeat their stored replies.
 """
 
 import logging
@@ -23,15 +23,21 @@ from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError
 from orchestrator.rounds.flower.tables import ERROR_LENGTH, UNFINISHED, FlowerRunRecord, FlowerRunStatus
 
 LOST_AFTER_S = 30
-"""A submission that nobody has finished for so long is lost: Flower's command takes seconds. Before that, it
-may be another worker's."""
+"""Age after which an unfinished submission counts as lost; a younger one may be another worker's."""
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass
 class CoordinatorRuns:
-    """The hub's Flower runs; ``follow_every_s`` apart, because asking costs seconds of CPU."""
+    """Submits and monitors the hub's Flower runs in the background.
+
+    Args:
+        database: Stores the runs and their events.
+        flower: The interface to the SuperLink.
+        clock: Time source.
+        follow_every_s: Interval between status polls of one run; each costs seconds of CPU time.
+    """
 
     database: Database
     flower: FlowerRuns
@@ -44,11 +50,11 @@ class CoordinatorRuns:
     _polled_unix_s: dict[int, int] = field(default_factory=dict)
 
     def start(self, run: FlowerRunRecord) -> None:
-        """Submit a recorded run, soon."""
+        """Schedule the submission of a run that is already stored in the database."""
         self._busy[run.id] = self._thread.submit(self._submit, run)
 
     def follow(self) -> bool:
-        """Ask after runs whose turn it is; whether a submission or an answer came in since the last call."""
+        """Schedule the status polls that are due; return whether a submission or poll has finished."""
         done = [number for number, future in self._busy.items() if future.done()]
         finished = [self._busy.pop(number) for number in done]
         with self.database.read() as unit:
@@ -59,8 +65,8 @@ class CoordinatorRuns:
             if run.id in self._busy:
                 continue
             if run.run_id is None:
-                # Not this worker's. When the one that was at it is dead, or could not record what came of
-                # it, nobody ever finishes it.
+                # Another worker began this submission. If it died or could not store the result, nobody will
+                # finish it.
                 if has_elapsed(LOST_AFTER_S, run.changed_unix_s, now_unix_s):
                     self._save(run, "lost", error="the worker stopped while it submitted")
             elif has_elapsed(
@@ -73,7 +79,7 @@ class CoordinatorRuns:
         return bool(done)
 
     def close(self) -> None:
-        """Wait for what is under way and start nothing more."""
+        """Wait for the running command and cancel the scheduled ones."""
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     def _submit(self, run: FlowerRunRecord) -> None:
@@ -91,7 +97,7 @@ class CoordinatorRuns:
         try:
             status = self.flower.status(run.run_id)
         except FlowerRunNotFoundError as error:
-            # It never comes back; the round gets another coordinator.
+            # The run is gone for good, so the round gets a new coordinator.
             self._save(run, "lost", error=str(error))
             return
         except FlowerError as error:
@@ -114,8 +120,15 @@ class CoordinatorRuns:
 def needs_coordinator(
     state: RoundState, runs: Sequence[FlowerRunRecord], is_due: bool, now_unix_s: int
 ) -> bool:
-    """Whether to start a coordinator for an open round that had these runs, oldest first."""
-    # Late by the chain too: this machine's clock may be ahead of it.
+    """Return whether a new coordinator should be started for an open round.
+
+    Args:
+        state: The round.
+        runs: The round's earlier runs, oldest first. Each failed one lengthens the backoff.
+        is_due: Whether the chain would accept an advance of the round now.
+        now_unix_s: The local time.
+    """
+    # Skip an overdue round only if the chain agrees, because the local clock may be ahead.
     if is_due and 0 < state.deadline_unix_s < now_unix_s:
         return False
     if not runs:

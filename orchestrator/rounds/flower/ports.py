@@ -1,24 +1,24 @@
-"""What the hub asks of Flower."""
+"""The hub's interface to Flower."""
 
 from typing import Literal, Protocol
 
 
 class FlowerError(Exception):
-    """Flower could not be asked, refused, or answered with something unusable."""
+    """A Flower command failed, timed out or returned unusable output."""
 
 
 class FlowerRunNotFoundError(FlowerError):
-    """Flower knows no such run: its SuperLink was started anew and kept nothing."""
+    """The SuperLink does not know the run, typically because it was restarted."""
 
 
 RunStatus = Literal["pending", "running", "completed", "failed", "stopped"]
 
 
 class FlowerRuns(Protocol):
-    """The coordinator's runs: one Flower run is one round."""
+    """Submission and status of Flower runs. Each run coordinates one round."""
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start the coordinator of a round; the run's id. Raises FlowerError."""
+        """Start a round's coordinator and return the run's ID; raise FlowerError on failure."""
 
     def status(self, run_id: str) -> RunStatus:
-        """Where a run stands. Raises FlowerError, FlowerRunNotFound."""
+        """Return a run's status; raise FlowerRunNotFoundError or another FlowerError on failure."""

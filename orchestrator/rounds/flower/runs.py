@@ -1,4 +1,4 @@
-"""Submits and follows Flower runs with the ``flwr`` command; callers follow runs sparingly."""
+"""``FlowerRuns`` implemented with the ``flwr`` command. Calls are slow, so poll sparingly."""
 
 import json
 from dataclasses import dataclass
@@ -19,10 +19,13 @@ _NOT_FOUND = "Run ID not found"
 
 @dataclass(frozen=True)
 class FlowerCommandRuns:
-    """``FlowerRuns`` by the ``flwr`` command beside this interpreter.
+    """Submits and polls Flower runs with the ``flwr`` command.
 
-    ``home`` is FLWR_HOME, whose config.toml names the SuperLink connection; ``app_folder`` holds nothing but
-    the coordinator's pyproject.toml.
+    Args:
+        app_folder: The Flower app, which consists of only a ``pyproject.toml``.
+        home: The value of ``FLWR_HOME``, which contains Flower's ``config.toml``.
+        connection: The name of the SuperLink connection in that file.
+        timeout_s: Timeout of each command.
     """
 
     app_folder: Path
@@ -31,7 +34,7 @@ class FlowerCommandRuns:
     timeout_s: float = TIMEOUT_S
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start the coordinator of a round; the run's id. Raises FlowerError."""
+        """Start a round's coordinator and return the run's ID; raise FlowerError on failure."""
         run_config = f"task={task} round={round_number}"
         result = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
         run_id = result.get("run-id")
@@ -40,7 +43,7 @@ class FlowerCommandRuns:
         return run_id
 
     def status(self, run_id: str) -> RunStatus:
-        """Where a run stands. Raises FlowerError, FlowerRunNotFound."""
+        """Return a run's status; raise FlowerRunNotFoundError or another FlowerError on failure."""
         try:
             result = self._flwr("list", self.connection, "--run-id", run_id)
         except FlowerError as error:

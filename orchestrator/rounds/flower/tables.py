@@ -1,4 +1,4 @@
-"""The table of coordinators' runs."""
+"""The database table of coordinator runs."""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -14,7 +14,7 @@ UNFINISHED = ("submitting", "running")
 
 
 class FlowerRunRecord(Record):
-    """A submission of a round's coordinator; ``run_id`` None while it is being submitted."""
+    """One attempt to run a round's coordinator. ``run_id`` is None until Flower accepts the run."""
 
     __tablename__ = "flower_runs"
     __table_args__ = (Index("ix_flower_runs_round", "task", "round"),)
@@ -29,6 +29,12 @@ class FlowerRunRecord(Record):
 
 
 def list_round_runs(unit: Session, task: int, round_number: int) -> Sequence[FlowerRunRecord]:
-    """A round's submissions, oldest first."""
+    """Return a round's coordinator runs, oldest first.
+
+    Args:
+        unit: The database session.
+        task: The task's number.
+        round_number: The round's number within the task.
+    """
     query = select(FlowerRunRecord).filter_by(task=task, round=round_number)
     return unit.scalars(query.order_by(FlowerRunRecord.id)).all()

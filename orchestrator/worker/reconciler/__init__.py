@@ -1,1 +1,1 @@
-"""What the hub sends next for each task."""
+"""The reconciler, which decides the hub's next contract calls for each task."""

@@ -1,6 +1,6 @@
-"""What the hub should send next for a task: pure decisions over what it knows.
+"""Pure rules that derive a task's next contract calls from the projection.
 
-Each call has a key and takes effect once per key; asking again before anything changed gives the same keys.
+Each call has an idempotency key. The same state always yields the same keys.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,7 +14,7 @@ from orchestrator.chain.projection.state import RoundState, TaskState
 
 @dataclass(frozen=True)
 class PlannedCall:
-    """Put a call on chain, once per key."""
+    """A call to queue, with its idempotency key and the round that its gas is attributed to."""
 
     key: str
     call: chain.Call
@@ -22,13 +22,13 @@ class PlannedCall:
 
 
 def may_request(task: TaskState, now_unix_s: int) -> bool:
-    """Whether a round is to be requested if there are enough seats; the chain tells how many there are."""
+    """Return whether the task is ready for a new round, apart from the on-chain count of seats."""
     is_time = task.may_open_rounds and not task.has_open_round and now_unix_s >= task.terms.not_before_unix_s
     return is_time and len(task.approved) >= task.terms.min_seats
 
 
 def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCall:
-    """The advance of the open round, one for each phase; without one, the request of the next."""
+    """Return the call that advances the open round, or that requests a new round if none is open."""
     if open_round is None:
         number = task.rounds_requested + 1
         return PlannedCall(f"request:{task.task}:{number}", chain.RequestRound(task.task), number)
@@ -37,9 +37,14 @@ def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCal
 
 
 def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
-    """Whether a call whose key is still wanted has, for good, done the work of another key.
+    """Return whether a final intent, whose step is still pending, performed a different step instead.
 
-    These calls name no round or phase: sent again after a reorganisation, one may take an earlier step.
+    Request, advance and book calls name no round or phase. When one is mined again after a reorganisation, it
+    may perform an earlier step.
+
+    Args:
+        intent: The intent whose key the reconciler still wants.
+        indexed: The last indexed block, or None.
     """
     if not isinstance(intent.call, chain.RequestRound | chain.Advance | chain.BookRound) or indexed is None:
         return False
@@ -47,7 +52,12 @@ def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
 
 
 def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[PlannedCall]:
-    """The openings of those held proposals whose seals the chain has; for a round in Opening."""
+    """Yield the openings of the proposals in ``held`` whose seals are on chain.
+
+    Args:
+        state: A round in the Opening phase.
+        held: Proposal calls from the outbox, which include their openings.
+    """
     for call in held:
         if isinstance(call, chain.RelayProposal) and state.seals.get(call.message.node) == call.message.seal:
             opening = chain.RelayOpening(call.opening)
@@ -55,7 +65,13 @@ def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[Pla
 
 
 def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: int) -> Iterator[PlannedCall]:
-    """What is due at the treasury: the next booking, else withdrawals, claims and refunds."""
+    """Yield the treasury calls that are due: the next booking, or else withdrawals, claims, refunds.
+
+    Args:
+        task: The task.
+        open_round: Its open round, or None. Nodes with a seat in it keep their collateral locked.
+        now_unix_s: The estimated time of the next block.
+    """
     number, money = task.task, task.treasury
     if money.rounds_booked < task.rounds_closed:
         yield PlannedCall(
@@ -65,7 +81,8 @@ def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: in
     staying = () if task.is_over else (*task.approved, *(open_round.seats if open_round else ()))
     for node, held in money.collateral.items():
         if held > 0 and node not in staying:
-            # Once before the end, once after it, and again after a waiver: coming and going costs no more.
+            # At most once before the task ends, once after, and once per waiver, so that joining and leaving
+            # repeatedly costs the relayer nothing more.
             yield PlannedCall(
                 f"withdraw:{number}:{node}:{task.is_over}:{money.waived}", chain.Withdraw(number, node)
             )

@@ -1,4 +1,4 @@
-"""Looks at every task and records what should happen next."""
+"""Queues the contract calls and coordinator runs that are due for each task."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -20,7 +20,7 @@ from orchestrator.worker.reconciler.rules import PlannedCall
 
 @dataclass(frozen=True)
 class ReconcileResult:
-    """What one look at the tasks led to: coordinators to submit now, and whether calls were queued."""
+    """The outcome of one pass: the coordinator runs to submit, and whether calls were queued."""
 
     runs: tuple[FlowerRunRecord, ...] = ()
     has_queued: bool = False
@@ -28,7 +28,15 @@ class ReconcileResult:
 
 @dataclass(frozen=True)
 class Reconciler:
-    """Turns the projection into intents, and into coordinators to start if this hub ``conducts``."""
+    """Derives intents and coordinator runs from the projection.
+
+    Args:
+        database: Holds the projection and the outbox.
+        reader: Checks on chain whether a round can be requested or advanced.
+        clock: Time source.
+        starts_coordinators: Whether this hub runs the round coordinators.
+        treasury: The Treasury contract's address. Payments are made only for tasks that use it.
+    """
 
     database: Database
     reader: ChainReader
@@ -36,14 +44,15 @@ class Reconciler:
     starts_coordinators: bool
     treasury: str | None = None
     can_run_round: Callable[[TaskState], bool] | None = None
-    """Whether a round of a task could be played now; one that could not would cost its nodes."""
+    """Returns whether a task's round could run now; requesting one that cannot would cost its nodes."""
 
     def run_once(self) -> ReconcileResult:
-        """Record what is due. Raises ChainError."""
+        """Queue the calls and store the runs that are due; raise ChainError if the chain is unavailable."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
-        # The next block's, at a guess: an idle chain may make none, and a chain may be ahead of this machine.
+        # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
+        # local clock.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
         due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
         with self.database.read() as unit:
@@ -52,7 +61,7 @@ class Reconciler:
         with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 return ReconcileResult()
-            # Decided again under the write lock: the API may have written in between.
+            # Plan again under the write lock, because the API may have written in between.
             sends, rounds = self._plan(unit, tasks, due, block_unix_s)
             for send in sends:
                 _queue(unit, send, now_unix_s)
@@ -61,7 +70,7 @@ class Reconciler:
         return ReconcileResult(runs, has_queued=bool(sends))
 
     def _is_due(self, task: TaskState, block_unix_s: int) -> bool:
-        """Whether the chain would take the task's next request or advance."""
+        """Return whether the chain would accept the task's next request or advance."""
         if reconciler.may_request(task, block_unix_s):
             can_run_round = self.can_run_round is None or self.can_run_round(task)
             return can_run_round and len(self.reader.seats(task.task)) >= task.terms.min_seats
@@ -70,7 +79,7 @@ class Reconciler:
     def _plan(
         self, unit: UnitOfWork, tasks: list[TaskState], due: set[int], block_unix_s: int
     ) -> tuple[list[PlannedCall], list[RoundState]]:
-        """The calls to queue, and the rounds that need a coordinator."""
+        """Return the calls to queue and the rounds that need a coordinator."""
         sends, rounds, now_unix_s = list[PlannedCall](), list[RoundState](), self.clock.now_unix_s()
         for task in tasks:
             state = (
@@ -78,7 +87,7 @@ class Reconciler:
                 if task.has_open_round
                 else None
             )
-            # Before the request, so that a fine counts when the next seats are given.
+            # Payments come before the request, so that fines count when the next seats are assigned.
             if task.terms.gate == self.treasury:
                 sends += [
                     send
@@ -108,14 +117,14 @@ class Reconciler:
 
 
 def _held_openings(unit: UnitOfWork, state: RoundState) -> Iterator[PlannedCall]:
-    # As ``message_key`` names them; Opening keeps the context of Training.
+    # The same format as `message_key`. The Opening phase keeps the context of Training.
     prefix = f"proposal:{state.task}:{state.round}:{state.context}"
     held = unit[OutboxRepository].by_keys([f"{prefix}:{node}" for node in state.missing(Phase.OPENING)])
     return reconciler.plan_openings(state, (intent.call for intent in held.values()))
 
 
 def _queue(unit: UnitOfWork, send: PlannedCall, now_unix_s: int) -> None:
-    # No request caused it: the decision is the beginning of what can be followed.
+    # No API request caused this call, so it starts a new correlation ID.
     known, identifier = unit[OutboxRepository].by_key(send.key), new_correlation_id()
     if known is None:
         unit[OutboxRepository].add(send.key, send.call, send.round, now_unix_s, identifier)
