@@ -1,4 +1,5 @@
-"""The one way to ask the chain, for hub, nodes and verifier: JSON-RPC to providers that are not trusted.
+"""Access to the EVM chain over JSON-RPC, for hub, nodes and verifier. Providers are not trusted.
 
-``client`` is the place to begin. ``provider_check`` says whether a provider can do what Collegium needs.
+``client`` is the transport, with failover and batching. ``bindings`` and ``sender`` call the contracts
+through web3.py on top of it. ``provider_check`` tests whether a provider is suitable.
 """

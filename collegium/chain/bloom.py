@@ -1,4 +1,4 @@
-"""Ethereum's bloom filter over the logs of a block: what a header says about them."""
+"""The bloom filter over a block's logs in its header (Ethereum Yellow Paper, section 4.4.1)."""
 
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
@@ -8,11 +8,11 @@ from eth_utils.crypto import keccak
 
 _BITS = 2048
 _HASH_OFFSETS = (0, 2, 4)
-"""Where in an item's hash its three bits are named."""
+"""Offsets of the byte pairs in an item's hash that select its three bits."""
 
 
 def compute_bloom(logs: Iterable[Mapping[str, Any]]) -> int:
-    """The filter that a block with exactly these logs (as JSON-RPC gives them) has in its header."""
+    """Return the 2048-bit ``logsBloom`` of a block that has exactly these JSON-RPC logs."""
     bloom = 0
     for log in logs:
         for item in (log["address"], *log["topics"]):
@@ -21,7 +21,7 @@ def compute_bloom(logs: Iterable[Mapping[str, Any]]) -> int:
 
 
 def may_contain_logs(addresses: Iterable[str], header: Mapping[str, Any]) -> bool:
-    """Whether a block may have logs of one of these contracts; otherwise it certainly has none."""
+    """Return whether a block's bloom filter matches one of the addresses. False is certain, True is not."""
     bloom = int(header["logsBloom"], 16)
     return any(bloom & bits == bits for bits in map(_bloom_bits, addresses))
 

@@ -1,4 +1,4 @@
-"""Asks one chain at one or several endpoints: what one of them cannot answer, another is asked."""
+"""JSON-RPC client for one chain, with failover between endpoints, batching and retries."""
 
 import logging
 import math
@@ -22,10 +22,10 @@ from collegium.system.retry import backoff_delay_s
 
 TIMEOUT_S = 10.0
 _FAILURE_COOLDOWN_S = 30.0
-"""How long an endpoint that did not answer is asked only after the others."""
+"""How long an endpoint that failed is tried only after the others."""
 _ORDINALS = ("first", "second", "third", "fourth")
 _DATE_LAG_S = 2.0
-"""HTTP's dates have whole seconds, and servers renew them once a second."""
+"""HTTP dates have a resolution of one second, and servers refresh them once per second."""
 
 _SELECTOR_CHARACTERS = len("0x12345678")
 
@@ -33,9 +33,15 @@ logger = logging.getLogger(__name__)
 
 
 class EndpointPool:
-    """One chain's endpoints, and the order in which they are asked.
+    """The endpoints of one chain, ordered by their health.
 
-    ``names`` go by the place, for where not even a host may be shown.
+    Args:
+        urls: URLs or endpoints in order of preference.
+        max_bytes: The size limit of one response, for endpoints given as URLs.
+
+    Attributes:
+        all: The endpoints in the configured order.
+        names: Labels such as "first RPC endpoint", for places where not even the host may be shown.
     """
 
     def __init__(self, urls: Sequence[str | Endpoint], max_bytes: int = MAX_RESPONSE_BYTES) -> None:
@@ -45,27 +51,30 @@ class EndpointPool:
         self._failed_until_s: dict[Endpoint, float] = {}
 
     def avoid(self, names: Iterable[str]) -> None:
-        """Ask these only when no other answers."""
+        """Use the endpoints with these ``names`` only when all others fail. Replaces the previous set."""
         self._faulty = frozenset(self.all[self.names.index(name)] for name in names)
 
     def mark_failed(self, endpoint: Endpoint) -> None:
-        """Note that one did not answer."""
+        """Record a failure, which lowers the endpoint's priority for a short time."""
         self._failed_until_s[endpoint] = time.monotonic() + _FAILURE_COOLDOWN_S
 
     def has_failed(self, endpoint: Endpoint) -> bool:
-        """Whether one did not answer a moment ago."""
+        """Return whether the endpoint failed recently."""
         return self._failed_until_s.get(endpoint, -math.inf) > time.monotonic()
 
     def by_priority(self) -> list[Endpoint]:
-        """The best first."""
+        """Return the endpoints in the order in which to try them."""
         return sorted(self.all, key=lambda each: (each in self._faulty, self.has_failed(each)))
 
 
 class Rpc:
-    """The chain ``chain_id`` (None: any). Making it does no network I/O; every method may raise ChainError.
+    """JSON-RPC client. Creating it does no network I/O; every method may raise ``ChainError``.
 
-    One exchange takes ``timeout_s`` at most, and for as long a quota is waited for. After any other failure
-    the endpoints are asked again for ``retry_timeout_s``.
+    Args:
+        endpoints: One URL, or a pool to fail over between.
+        chain_id: The chain ID that each endpoint must report, or None to accept any.
+        timeout_s: The deadline of one HTTP request, and the time to wait for a rate limit to reset.
+        retry_timeout_s: How long to keep retrying when all endpoints fail. With 0, each is tried once.
     """
 
     def __init__(
@@ -85,11 +94,22 @@ class Rpc:
         self._last_used = self.endpoints.all[0]
 
     def request(self, method: str, *parameters: object, retry: bool = True) -> Any:
-        """The result of one request, as JSON. Raises ContractRevertError where a contract reverted."""
+        """Send one request and return its JSON result.
+
+        A raw transaction is also sent to all other healthy endpoints.
+
+        Args:
+            method: The JSON-RPC method.
+            *parameters: Its parameters.
+            retry: Whether ``retry_timeout_s`` applies.
+
+        Raises:
+            ContractRevertError: A contract reverted.
+        """
         request = (method, parameters)
         (result,) = self._send_with_failover([request], self._retry_timeout_s if retry else 0.0)
         if method == "eth_sendRawTransaction":
-            # The first may take it and pass it on to nobody. Twice is harmless.
+            # An endpoint may accept a transaction and never propagate it. Duplicates are harmless.
             taken_by = self._last_used
             for endpoint in self.endpoints.all:
                 if endpoint is not taken_by and not self.endpoints.has_failed(endpoint):
@@ -98,23 +118,33 @@ class Rpc:
         return _result(result)
 
     def request_int(self, method: str, *parameters: object) -> int:
-        """As ``ask``, where the result is a number."""
+        """Send one request and parse its result as a hex-encoded integer."""
         return parse_quantity(self.request(method, *parameters), f"answer to {method}")
 
     def call(self, to: str, data: bytes, block: str = "latest", **call_fields: str) -> bytes:
-        """What a view answers; ``call_fields`` are fields of the call. Errors as ``ask``."""
+        """Run ``eth_call`` and return the raw result.
+
+        Args:
+            to: The contract's address.
+            data: The calldata.
+            block: A block tag or a hex block number.
+            **call_fields: Further fields of the call object, such as ``gas``.
+
+        Raises:
+            ContractRevertError: The contract reverted.
+        """
         result = self.request("eth_call", {"to": to, "data": "0x" + data.hex(), **call_fields}, block)
         return parse_bytes(result, "answer to eth_call")
 
     def batch(self, requests: Sequence[Request]) -> list[Any]:
-        """The results of many requests, in their order and in few exchanges. Errors as ``ask``."""
+        """Send requests in as few batches as possible and return the results in order. Raises if one reverts."""
         return [_result(result) for result in self._send_all(requests)]
 
     def estimate_gas(self, calls: Iterable[dict[str, Any]]) -> list[int | ContractRevertError]:
-        """The gas that each call would take in the next block, or the contract's refusal.
+        """Return, for each call object, its gas in the pending block or the error with which it reverts.
 
-        An estimate runs a call many times. So of calls of one function and one size only
-        the first is estimated, and its gas stands for all; the others are run once, to see who is refused.
+        An estimate executes a call many times. So among calls of the same function and size only the first is
+        estimated, and its gas is used for all. The others are executed once to detect reverts.
         """
         calls = list(calls)
         kinds = [(call["to"], call["data"][:_SELECTOR_CHARACTERS], len(call["data"])) for call in calls]
@@ -135,11 +165,11 @@ class Rpc:
         return found
 
     def head(self) -> dict[str, Any]:
-        """The newest block's header."""
+        """Return the latest block's header."""
         return parse_object(self.request("eth_getBlockByNumber", "latest", False), "newest block")
 
     def headers(self, numbers: Sequence[int]) -> list[dict[str, Any]]:
-        """The headers of blocks. Raises ChainError also where one is missing."""
+        """Return the headers of the given blocks. Raises ``ChainError`` if one is missing."""
         found = self.batch([("eth_getBlockByNumber", (hex(number), False)) for number in numbers])
         for number, header in zip(numbers, found, strict=True):
             if header is None:
@@ -149,10 +179,10 @@ class Rpc:
         return found
 
     def clock_ahead_s(self) -> float:
-        """How far this machine's clock is ahead of the chain's; negative: behind it.
+        """Return how many seconds the local clock is ahead of the chain's time; negative if it is behind.
 
-        The chain's time is at least its newest block's. An old block may be that of an idle chain, so this
-        machine counts as ahead only as far as it is ahead of the endpoint's own clock too.
+        The chain's time is at least its latest block's timestamp. That block may be old because the chain is
+        idle, so the local clock counts as ahead only as far as it is also ahead of the endpoint's clock.
         """
         sealed_unix_s = parse_quantity(self.head().get("timestamp"), "time of a block")
         now_unix_s, server_unix_s = time.time(), self._last_used.last_response_unix_s
@@ -166,7 +196,7 @@ class Rpc:
         return results
 
     def _send_with_failover(self, requests: Sequence[Request], retry_timeout_s: float) -> list[Any]:
-        """Results, or refusals of contracts, for the first of the requests."""
+        """Return results or revert errors for a non-empty prefix of ``requests``."""
         errors: list[ChainError] = []
 
         def try_each_endpoint() -> list[Any]:
@@ -214,7 +244,7 @@ class Rpc:
             return
         (result,) = endpoint.send([("eth_chainId", ())], self._timeout_s)
         if isinstance(result, RpcRejectedError):
-            # No smaller request would fare better.
+            # Not a rejection, which would make the caller try a smaller request.
             raise RpcUnavailableError(str(result))
         if (found := parse_quantity(result, "chain id")) != self._chain_id:
             raise ChainError(

@@ -1,6 +1,6 @@
-"""One RPC endpoint: a bounded exchange with it, and what it was found unable to do.
+"""One untrusted JSON-RPC endpoint: HTTP requests, batch splitting, rate limits and capability detection.
 
-An answer is bounded in time, size and depth. It is not compressed, and no redirect is followed.
+Responses are limited in time, size and nesting depth. Compression and redirects are refused.
 """
 
 import json
@@ -32,34 +32,39 @@ from collegium.system.retry import backoff_delay_s
 from contracts.sanitize import sanitize_excerpt
 
 MAX_RESPONSE_BYTES = 128 << 20
-"""More than the logs of any one block."""
+"""More than the logs of any single block."""
 MAX_BATCH_REQUESTS = 100
 CAPABILITY_TTL_S = 600.0
 _MAX_RECURSION = 2_000
-"""Python's own limit, roughly; libraries raise it so far that deeply nested JSON ends the process."""
+"""About Python's default. Some libraries raise the limit so far that deeply nested JSON crashes the process.
+"""
 _MAX_MESSAGE_CHARACTERS = 4_000
 _INITIAL_BACKOFF_S = 0.1
 _MAX_GUESSED_BACKOFF_S = 4.0
-"""Where a provider does not say how long its quota is used up, nobody waits for a longer rest."""
+"""Without a ``Retry-After`` header, callers fail instead of waiting for a longer backoff than this."""
 _MAX_BACKOFF_S = 60.0
-"""Whatever it said, a provider is asked again after this: somebody may have paid meanwhile."""
+"""A provider is tried again after this, whatever ``Retry-After`` said: its quota may have been raised."""
 _HEADERS = {"Content-Type": "application/json", "User-Agent": "collegium", **UNCOMPRESSED}
 _MAY_BE_NULL = frozenset(("eth_getBlockByNumber", "eth_getTransactionByHash", "eth_getTransactionReceipt"))
-"""Methods whose result is null for what the endpoint does not know; no other of ``eth_`` may be null."""
+"""Methods that return null for an unknown object. No other ``eth_`` method may return null."""
 _UNAVAILABLE_STATUSES = (502, 503, 504)
-# Providers have no codes in common for these: -32005 is a quota here, and too many logs there.
+# Providers share no error codes: -32005 means a rate limit at one and too many logs at another.
 _RATE_LIMIT_MESSAGE = re.compile(
     r"rate.?limit|request (count|limit|rate)|too many requests|quota|daily|per second", re.I
 )
 _BATCH_LIMIT_MESSAGE = re.compile(r"batch|response too large", re.I)
 
 Request = tuple[str, Sequence[object]]
-"""A method of JSON-RPC and its parameters."""
+"""A JSON-RPC method and its parameters."""
 Value = TypeVar("Value")
 
 
 class Capability(Generic[Value]):
-    """What an endpoint can do. It is forgotten after a while: one bad moment must not slow all after it."""
+    """A detected property of an endpoint. It expires, so one bad moment does not slow all later requests.
+
+    Args:
+        default: The value that is assumed until another is detected.
+    """
 
     def __init__(self, default: Value) -> None:
         self._default = self._found = default
@@ -67,17 +72,22 @@ class Capability(Generic[Value]):
 
     @property
     def value(self) -> Value:
-        """What was found lately, else the usual."""
+        """The recently detected value, or else the default."""
         return self._found if time.monotonic() < self._until_s else self._default
 
     def learn(self, found: Value) -> None:
-        """Take note."""
+        """Record a detected value for ``CAPABILITY_TTL_S`` seconds."""
         if found != self.value:
             self._found, self._until_s = found, time.monotonic() + CAPABILITY_TTL_S
 
 
 class Endpoint:
-    """One address of a chain's node. Making it does no network I/O."""
+    """One JSON-RPC server. Creating it does no network I/O.
+
+    Args:
+        url: Its URL, which may contain an API key. Errors show only the host.
+        max_bytes: The size limit of one response.
+    """
 
     def __init__(self, url: str, max_bytes: int = MAX_RESPONSE_BYTES) -> None:
         self._address = EndpointUrl(url)
@@ -90,26 +100,33 @@ class Endpoint:
         self._rate_limit_count = 0
         self._blocked_until_s = self._quota_resets_s = -math.inf
         self._transport = Transport()
-        # A watcher makes one for every check.
+        # The watcher creates an endpoint for every check, so close the connections when it is collected.
         weakref.finalize(self, self._transport.close)
 
     @property
     def last_response_unix_s(self) -> float | None:
-        """The time of its last answer by its own clock, in whole seconds; None where it does not say."""
+        """The ``Date`` header of the last response as Unix time, or None if there was none."""
         return _parse_http_date(self._date)
 
     def send(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
-        """Answers to the first of the requests, as many as it takes at once and at least one.
+        """Send as many of the requests as the endpoint accepts in one batch, and at least the first.
 
-        Each is a result, a ContractRevertError or an RpcRejectedError. ``timeout_s`` is for each exchange.
+        If the endpoint has no pending block, the latest block is used instead.
+
+        Args:
+            requests: The requests, in order.
+            timeout_s: The deadline of each HTTP request.
+
+        Returns:
+            For each request sent: its result, a ``ContractRevertError`` or an ``RpcRejectedError``.
 
         Raises:
-            NoAnswer: there is none.
+            RpcUnavailableError: The endpoint gave no valid response.
         """
         requests = requests[: self.max_batch_size.value]
         if not any("pending" in parameters for _, parameters in requests):
             return self._send_largest_batch(requests, timeout_s)
-        # Twice: the newest block can refuse a call that the pending one takes, so one failure is no reason.
+        # Try twice before falling back: a call may revert in the latest block but pass in the pending one.
         for _ in range(2 if self.supports_pending.value else 0):
             results = self._send_largest_batch(requests, timeout_s)
             if not any(isinstance(each, RpcRejectedError) for each in results):
@@ -132,7 +149,7 @@ class Endpoint:
                 count //= 2
                 continue
             except (RpcTimeoutError, RpcRateLimitError) as error:
-                # A batch may be more than it does in time, or than its quota for a second.
+                # The batch may be too large for the timeout, or for a per-second rate limit.
                 if count > 1 and (isinstance(error, RpcTimeoutError) or self._rate_limit_count > 1):
                     self.max_batch_size.learn(count // 2)
                 raise
@@ -142,7 +159,7 @@ class Endpoint:
             return results
 
     def _exchange(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
-        """Raises RpcRejectedError: it refuses them as a whole. Raises NoAnswer."""
+        """Send one batch. Raises ``RpcRejectedError`` if it is rejected as a whole."""
         payload = [
             {"jsonrpc": "2.0", "id": number, "method": method, "params": parameters}
             for number, (method, parameters) in enumerate(requests, start=1)
@@ -190,7 +207,7 @@ class Endpoint:
             raise RpcUnavailableError(
                 "the RPC endpoint's address is wrong; write it as https://HOST/PATH, with @ as %40"
             )
-        # Not by httpx's Client, which writes whole addresses into the log.
+        # httpx.Client is avoided because it logs full URLs, API key included.
         request = httpx.Request(
             "POST", self._address.url, headers=_HEADERS | self._address.headers, json=payload
         )
@@ -229,7 +246,7 @@ class Endpoint:
         return sanitize_excerpt(self._address.redact(message[:_MAX_MESSAGE_CHARACTERS]))
 
     def _back_off(self, response: httpx.Response) -> RpcRateLimitError:
-        """Leave the provider alone for as long as it says, else for a time that grows."""
+        """Block the endpoint for as long as ``Retry-After`` says, or else with exponential backoff."""
         self._rate_limit_count += 1
         backoff_s = backoff_delay_s(self._rate_limit_count, _INITIAL_BACKOFF_S, _MAX_BACKOFF_S)
         wait_s = backoff_s if backoff_s <= _MAX_GUESSED_BACKOFF_S else math.inf
@@ -256,7 +273,7 @@ class Endpoint:
 def _without_pending(request: Request) -> Request:
     method, parameters = request
     if method == "eth_estimateGas":
-        # Some take no block at all here.
+        # Some endpoints accept no block parameter for this method.
         return method, parameters[:1]
     return method, ["latest" if each == "pending" else each for each in parameters]
 
@@ -268,7 +285,7 @@ def _hint(status: int) -> str:
 
 
 def _parse_json(body: bytearray) -> object:
-    """None for what is no JSON."""
+    """Return the parsed JSON, or None if it is invalid or nested too deeply."""
     before = sys.getrecursionlimit()
     sys.setrecursionlimit(min(before, _MAX_RECURSION))
     try:

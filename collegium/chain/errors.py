@@ -1,20 +1,20 @@
-"""Why the chain gave no answer. No text here holds more of an endpoint's address than host and port."""
+"""Errors of chain access. Their messages show at most an endpoint's host and port, never its API key."""
 
 
 class ChainError(Exception):
-    """The chain could not be asked, or answered with something unusable; trying again may help."""
+    """A chain request failed or returned unusable data. Retrying may help."""
 
 
 class RpcUnavailableError(ChainError):
-    """The endpoint is away, or what it sent is no answer to the request."""
+    """The endpoint is unreachable, or its response is not a valid JSON-RPC response."""
 
 
 class RpcTimeoutError(RpcUnavailableError):
-    """The whole answer did not come in time."""
+    """The complete response did not arrive in time."""
 
 
 class RpcRateLimitError(RpcUnavailableError):
-    """The provider takes no more requests for now; ``wait_s`` is infinite where nobody knows how long."""
+    """The provider's rate limit or quota is exceeded. ``wait_s`` is infinite if the reset time is unknown."""
 
     def __init__(self, message: str, wait_s: float) -> None:
         super().__init__(message)
@@ -22,11 +22,11 @@ class RpcRateLimitError(RpcUnavailableError):
 
 
 class RpcRejectedError(ChainError):
-    """The endpoint will not do this request, or its answer is too large; it may do a smaller one."""
+    """The endpoint rejected the request, or the response is too large. A smaller request may succeed."""
 
 
 class ContractRevertError(ChainError):
-    """The contract refuses the call; ``reason`` is the name of its custom error."""
+    """A contract call reverted. ``reason`` is the name of its custom error, if that is known."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"the contract refuses the call: {reason}")

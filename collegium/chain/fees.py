@@ -1,4 +1,4 @@
-"""What the next block asks for gas, on chains with a base fee (EIP-1559), with one of zero, and with none."""
+"""Gas prices, for chains with an EIP-1559 base fee, with a base fee of zero, and without one."""
 
 from dataclasses import dataclass
 
@@ -9,7 +9,11 @@ from collegium.chain.values import parse_object, parse_quantity
 
 @dataclass(frozen=True)
 class GasPrices:
-    """``base_fee_wei`` None: the chain has none, and takes transactions with one price only."""
+    """Current prices per unit of gas, and the block gas limit.
+
+    ``base_fee_wei`` is None on chains that accept only legacy transactions; ``tip_wei`` is then the gas
+    price.
+    """
 
     base_fee_wei: int | None
     tip_wei: int
@@ -17,7 +21,7 @@ class GasPrices:
 
 
 def fetch_gas_prices(rpc: Rpc) -> GasPrices:
-    """The newest block's base fee, and the tip that the endpoint suggests. Raises ChainError."""
+    """Return the latest block's base fee and the endpoint's suggested tip. Raises ``ChainError``."""
     try:
         tip, header = rpc.batch(
             [("eth_maxPriorityFeePerGas", ()), ("eth_getBlockByNumber", ("latest", False))]
@@ -29,6 +33,7 @@ def fetch_gas_prices(rpc: Rpc) -> GasPrices:
     if tip is not None and base_fee_wei:
         tip_wei = parse_quantity(tip, "tip")
     else:
-        # Also without a base fee: a least price that the chain's nodes have set shows only here.
+        # With a base fee of zero or none, only eth_gasPrice shows the minimum price that the chain's nodes
+        # set.
         tip_wei = max(0, rpc.request_int("eth_gasPrice") - (base_fee_wei or 0))
     return GasPrices(base_fee_wei, tip_wei, parse_quantity(header.get("gasLimit"), "gas limit"))

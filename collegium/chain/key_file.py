@@ -1,4 +1,4 @@
-"""Private keys of accounts: files only their owner can read, one line of 0x and 64 hex digits."""
+"""Private key files: one line of 0x and 64 hex digits, accessible only to the owner."""
 
 import os
 import re
@@ -12,26 +12,26 @@ _MAX_BYTES = 256
 
 
 class ChainKeyError(ValueError):
-    """A key file cannot be used; the message never holds the key."""
+    """A key file cannot be used. The message never contains the key."""
 
 
 class UnsafeKeyFileError(ChainKeyError):
-    """Others than the owner may read or change the key file, or it is not a regular file."""
+    """The key file is accessible to other users, or is not a regular file."""
 
 
 class InvalidKeyFileError(ChainKeyError):
-    """The key file is missing or holds no key."""
+    """The key file is missing or does not contain a key."""
 
 
 def read_key(path: Path) -> str:
-    """The private key in ``path`` as 0x text.
+    """Read a private key from a file and return it as a 0x-prefixed hex string.
 
     Raises:
-        UnsafeKeyFile: not a regular file, not ours, or readable or writable by group or others.
-        InvalidKeyFile: missing, unreadable, or not one line of 0x and 64 hex digits.
+        UnsafeKeyFileError: It is not a regular file, has another owner, or grants access to group or others.
+        InvalidKeyFileError: It is missing, unreadable, or not one line of 0x and 64 hex digits.
     """
     try:
-        # Opened once and judged by its descriptor, so that nobody can swap the file in between.
+        # Check the open descriptor, not the path, so that the file cannot be swapped between check and read.
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except OSError as error:
         raise InvalidKeyFileError(f"key file {path} cannot be read: {error.strerror}") from error
@@ -48,7 +48,7 @@ def read_key(path: Path) -> str:
 
 
 def require_private(path: Path, status: os.stat_result) -> None:
-    """Raise UnsafeKeyFile unless the file with this status is a plain one that only this user can use."""
+    """Raise ``UnsafeKeyFileError`` unless ``status`` is of a regular file that only this user can access."""
     if not stat.S_ISREG(status.st_mode):
         raise UnsafeKeyFileError(f"key file {path} is not a regular file")
     if status.st_uid != os.geteuid():

@@ -1,4 +1,4 @@
-"""The logs of contracts, from providers that bound ranges, lack a filter, or add logs of their own."""
+"""Fetches contract logs from providers that limit block ranges, lack filters, or add system logs."""
 
 from collections.abc import Collection, Iterator, Sequence
 from typing import Any
@@ -9,10 +9,10 @@ from collegium.chain.errors import ChainError, RpcRejectedError, RpcUnavailableE
 from collegium.chain.values import parse_array, parse_bytes, parse_object, parse_quantity, parsing_response
 
 DEFAULT_RANGE_BLOCKS = 2_000
-"""What nearly every provider gives at once."""
+"""A block range that nearly every provider accepts."""
 _WIDE_RANGE_BLOCKS = 10_000
 _WIDEN_AFTER_RANGES = 16
-"""So many ranges in a row, and a wider one is tried: a few full blocks may have been the reason."""
+"""Try a wider range after this many successes in a row: a few full blocks may have caused the failure."""
 
 Log = dict[str, Any]
 
@@ -24,10 +24,17 @@ def iter_log_ranges(
     blocks: range,
     max_blocks: int = DEFAULT_RANGE_BLOCKS,
 ) -> Iterator[tuple[range, list[Log]]]:
-    """The contracts' logs in ranges as wide as the endpoint gives them; ``blocks`` may count down.
+    """Yield block ranges with their logs, halving the range whenever the endpoint rejects it.
+
+    Args:
+        rpc: The connection to the chain.
+        addresses: The contracts whose logs are wanted. Other logs are dropped.
+        topics: The ``topics`` filter of ``eth_getLogs``.
+        blocks: The blocks to search. A descending range searches the newest first.
+        max_blocks: The widest range of one request.
 
     Raises:
-        ChainError: it gives not even those of one block, or logs of other blocks.
+        ChainError: The endpoint rejects even a single block, or returns logs of other blocks.
     """
     ours, width, in_a_row = {address.lower() for address in addresses}, max_blocks, 0
     while part := blocks[:width]:
@@ -46,27 +53,32 @@ def iter_log_ranges(
 
 
 def _try_get_logs(rpc: Rpc, query: dict[str, Any], block_count: int) -> Any:
-    """None where fewer blocks are to be asked for."""
+    """Return the result of ``eth_getLogs``, or None if the range must be narrowed."""
     try:
         return rpc.request("eth_getLogs", query, retry=block_count == 1)
     except RpcRejectedError:
         if block_count == 1:
             raise
     except RpcUnavailableError:
-        # Some do not answer at all where a range is very wide.
+        # Some providers time out on a very wide range instead of rejecting it.
         if block_count <= DEFAULT_RANGE_BLOCKS:
             return rpc.request("eth_getLogs", query)
     return None
 
 
 def fetch_block_logs(rpc: Rpc, addresses: Collection[str], headers: Sequence[dict[str, Any]]) -> list[Log]:
-    """The contracts' logs in these very blocks, in their order.
+    """Return the contracts' logs in the given blocks, in order, checked for completeness.
 
-    Asked for a range, a node that lags behind answers with an empty list and no error. So all logs of a block
-    are asked for, by its hash where the endpoint can, and held against the bloom filter in its header.
+    A lagging node responds to a range query with an empty list and no error. So all logs of each block are
+    requested, by block hash if possible, and compared with the bloom filter in its header.
+
+    Args:
+        rpc: The connection to the chain.
+        addresses: The contracts whose logs are wanted.
+        headers: The JSON-RPC headers of the blocks.
 
     Raises:
-        ChainError: the endpoint does not give them, or they contradict a header.
+        ChainError: The endpoint does not return the logs, or they contradict a header.
     """
     ours = {address.lower() for address in addresses}
     with parsing_response():
@@ -99,9 +111,9 @@ def fetch_block_logs(rpc: Rpc, addresses: Collection[str], headers: Sequence[dic
 
 
 def _verify_block_logs(header: dict[str, Any], result: object, ours: Collection[str]) -> list[Log]:
-    """Our logs among all of a block. Raises ChainError: they are not the block's, or not all of them.
+    """Check that a block's logs match its header, and return those of our contracts.
 
-    Some chains have logs of their own system that the filter lacks, at any place and with any index.
+    Some chains add system logs, at any position and with any index, that the bloom filter omits.
     """
     logs, bloom = parse_array(result, "logs"), int(header["logsBloom"], 16)
     own = [log for log in logs if log["address"].lower() in ours]
@@ -121,7 +133,7 @@ def _verify_block_logs(header: dict[str, Any], result: object, ours: Collection[
 
 
 def parse_log(log: Log) -> tuple[list[bytes], bytes]:
-    """What an event is decoded from. Raises ChainError."""
+    """Return a log's topics and data as bytes. Raises ``ChainError`` if they are malformed."""
     topics = [
         parse_bytes(topic, "topic", length=32) for topic in parse_array(log.get("topics"), "topics of a log")
     ]

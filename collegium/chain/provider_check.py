@@ -1,4 +1,4 @@
-"""Whether a provider can do what Collegium needs, found out by doing it in small. It sends no transaction."""
+"""Tests whether an RPC provider supports what Collegium needs. Sends no transactions."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -28,7 +28,7 @@ _Outcome = tuple[Status, str]
 
 @dataclass(frozen=True)
 class ProviderCheck:
-    """One thing that was tried. With a warning it works; where it is not ok, the sentence has the remedy."""
+    """The result of one test. A warning means it works with limitations; ``message`` includes any remedy."""
 
     name: str
     status: Status
@@ -38,9 +38,13 @@ class ProviderCheck:
 def check_provider(
     rpc_url: str, deployment: Deployment | None, *, for_hub: bool = False, timeout_s: float = TIMEOUT_S
 ) -> list[ProviderCheck]:
-    """What a node and a verifier need of an endpoint, with ``for_hub`` what a hub needs too, and its clock.
+    """Test an RPC endpoint and the local clock. Failures are returned, not raised, and never show the API key.
 
-    Without a deployment, what needs the contracts is left out. It raises nothing, and shows no key.
+    Args:
+        rpc_url: The endpoint's URL.
+        deployment: The deployed contracts, or None to skip the tests that need them.
+        for_hub: Also test what only the hub needs: EVM version, batches, fees and the pending block.
+        timeout_s: The deadline of each request.
     """
     rpc = Rpc(rpc_url, deployment.chain_id if deployment else None, timeout_s=timeout_s)
     findings: list[ProviderCheck] = []
@@ -51,7 +55,7 @@ def check_provider(
             is_fatal = isinstance(error, RpcUnavailableError) or not findings
             remedy = "" if is_fatal else "; Collegium needs that: name another endpoint"
             findings.append(ProviderCheck(name, "failed", f"{error}{remedy}"))
-        # All that follows would fail for the same reason.
+        # The remaining checks would fail for the same reason.
         if findings[-1].status == "failed" and name in ("endpoint", "contracts"):
             break
     return findings
@@ -136,7 +140,7 @@ def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
 
 
 def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
-    """The council's first event lies in the deployment's first blocks."""
+    """Look for the council's first event, which is in the deployment's first blocks."""
     blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)[:DEFAULT_RANGE_BLOCKS]
     ranges = iter_log_ranges(rpc, [deployment.council], [], blocks)
     part, logs = next(((part, logs) for part, logs in ranges if logs), (blocks, []))

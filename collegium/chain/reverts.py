@@ -1,4 +1,4 @@
-"""Tells a contract's refusal from an endpoint's own error, in the forms that the chains' programs give it.
+"""Distinguishes contract reverts from endpoint errors, in the formats of different Ethereum clients.
 
 * geth, Anvil, Besu: ``{"code": 3 or -32000, "message": "execution reverted", "data": "0x…"}``
 * Nethermind: ``{"code": -32015, "message": "VM execution error", "data": "Reverted 0x…"}``
@@ -22,7 +22,11 @@ _MAX_CHARACTERS = 1_000
 
 
 def parse_revert_reason(method: str, error: object) -> str | None:
-    """The name of the contract's error, empty where none is known; None: it is the endpoint's own error."""
+    """Return the name of the custom error in a JSON-RPC ``error`` that ``method`` returned.
+
+    Returns:
+        The name; an empty string for a revert of unknown cause; None if the error is not a revert.
+    """
     if method not in _EXECUTING:
         return None
     texts: list[str] = []
@@ -34,20 +38,20 @@ def parse_revert_reason(method: str, error: object) -> str | None:
             texts += [each[:_MAX_CHARACTERS].lower() for each in parts if isinstance(each, str)]
             error = error.get("originalError", error.get("data"))
     is_revert |= any("revert" in text for text in texts)
-    # Without a word of a revert, only data that begins with one of our errors is one.
+    # If nothing mentions a revert, it counts as one only if the data starts with a known error selector.
     found = (_SELECTOR.search(text) if is_revert else _SELECTOR.match(text) for text in texts)
     names = (_error_names().get(each[0]) for each in found if each)
     return next(filter(None, names), "" if is_revert else None)
 
 
 def lookup_error_name(selector: str) -> str:
-    """The name of a custom error, its selector where no contract knows it, empty for the zero selector."""
+    """Return a custom error's name, the selector itself if unknown, or an empty string for the zero selector."""
     return "" if int(selector, 16) == 0 else _error_names().get(selector, selector)
 
 
 @cache
 def _error_names() -> dict[str, str]:
-    """Selector → name of every custom error that the contracts know."""
+    """Return the names of all the contracts' custom errors by selector."""
     return {
         "0x" + keccak(text=format_signature(entry))[:4].hex(): entry["name"]
         for name in get_args(abi.ContractName)

@@ -1,4 +1,7 @@
-"""JSON-RPC's values, typed. Whatever an endpoint sent, each function gives its kind or raises ChainError."""
+"""Strict parsers for untrusted JSON-RPC values.
+
+Each raises ``ChainError`` for a value of another form, and uses ``what`` to name the value in the message.
+"""
 
 import re
 from collections.abc import Iterator
@@ -10,18 +13,24 @@ from contracts.sanitize import sanitize_excerpt
 
 _QUANTITY = re.compile(r"0x[0-9a-fA-F]{1,64}")
 _DATA = re.compile(r"0x[0-9a-fA-F]*")
-"""Not in pairs: for each repetition of a group Python keeps a way back, of many times its size."""
+"""Does not match digit pairs: a repeated group makes the regex engine use many times the input's memory."""
 
 
 def parse_quantity(value: object, what: str) -> int:
-    """A number."""
+    """Parse a hex-encoded integer of at most 256 bits."""
     if not isinstance(value, str) or _QUANTITY.fullmatch(value) is None:
         raise _unusable(what, value)
     return int(value, 16)
 
 
 def parse_bytes(value: object, what: str, *, length: int | None = None) -> bytes:
-    """Bytes, of a certain length if one is given."""
+    """Parse a 0x-prefixed hex string.
+
+    Args:
+        value: The JSON value.
+        what: Its name in the error message.
+        length: The required number of bytes, if any.
+    """
     if not isinstance(value, str) or len(value) % 2 or _DATA.fullmatch(value) is None:
         raise _unusable(what, value)
     data = bytes.fromhex(value[2:])
@@ -31,14 +40,14 @@ def parse_bytes(value: object, what: str, *, length: int | None = None) -> bytes
 
 
 def parse_object(value: object, what: str) -> dict[str, Any]:
-    """A JSON object."""
+    """Return ``value`` if it is a JSON object."""
     if not isinstance(value, dict):
         raise _unusable(what, value)
     return value
 
 
 def parse_array(value: object, what: str) -> list[Any]:
-    """A JSON array."""
+    """Return ``value`` if it is a JSON array."""
     if not isinstance(value, list):
         raise _unusable(what, value)
     return value
@@ -46,7 +55,7 @@ def parse_array(value: object, what: str) -> list[Any]:
 
 @contextmanager
 def parsing_response() -> Iterator[None]:
-    """In the block an answer is taken apart: what it lacks, or has in another form, is a ChainError."""
+    """Convert errors from missing or malformed fields of a response into ``ChainError``."""
     try:
         yield
     except (ValueError, KeyError, TypeError, AttributeError) as error:

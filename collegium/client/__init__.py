@@ -1,5 +1,5 @@
-"""The client of the hub's REST API: for commands, nodes, coordinators and your own programs.
+"""The client of the hub's REST API, used by the CLI, nodes, round coordinators and your own programs.
 
-``api.Client`` has the operations as methods, ``session.Session`` is the HTTP below it, and ``errors`` is what
-both raise. It needs nothing of the hub itself.
+``api.Client`` has one method per operation and ``session.Session`` is the HTTP layer beneath it. Neither
+needs the hub's own dependencies.
 """

@@ -1,4 +1,4 @@
-"""The hub's usual operations as methods, the others by ``Session``; each may raise ``HubError``."""
+"""The typed client of the hub's REST API."""
 
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
@@ -30,57 +30,90 @@ Item = TypeVar("Item", bound=ResponseModel)
 
 
 class Client(Session):
-    """A session with the hub, in the name of a token."""
+    """Client of the hub's REST API.
 
-    # The council's orders
+    Methods that return an iterator fetch further pages on demand. Every method may raise ``HubRejectedError``
+    or ``HubUnavailableError``. For operations without a method, use ``get``, ``post``, ``put`` and
+    ``delete``.
+
+    Args:
+        url: The hub's base URL.
+        token: An API token, or None for the operations that need no authentication.
+        timeout_s: The timeout of each socket operation.
+        max_attempts: How often ``post`` and ``put`` are tried when the hub is unreachable or busy.
+        transport: A custom httpx transport, for example in tests.
+
+    Example:
+        ```python
+        from collegium import Client
+
+        with Client("https://hub.example.org", token) as hub:
+            for round_ in hub.rounds(task=1):
+                print(round_.round, round_.phase)
+        ```
+    """
+
+    # Governance actions
 
     def council(self) -> CouncilResponse:
-        """Its members, and how many must sign."""
+        """Return the council's members and its signature threshold."""
         return parse_response(CouncilResponse, self.get("/v1/council"))
 
     def actions(self, status: str | None = None) -> Iterator[GovernanceActionResponse]:
-        """Orders, newest first; all, or those ``waiting``."""
+        """List governance actions, newest first, optionally only those with a ``status`` such as "waiting"."""
         return self._list(GovernanceActionResponse, "/v1/governance-actions", status=status)
 
     def action(self, digest: str) -> GovernanceActionResponse:
-        """One of them."""
+        """Return the governance action with this digest."""
         return parse_response(GovernanceActionResponse, self.get(f"/v1/governance-actions/{digest}"))
 
     def submit_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
-        """Hand in an order with the signatures that it has."""
+        """Submit a governance action with the signatures collected so far."""
         return parse_response(
             GovernanceActionResponse, self.post("/v1/governance-actions", file.model_dump(mode="json"))
         )
 
     def discard_action(self, digest: str) -> None:
-        """Have the hub forget an order."""
+        """Remove a pending governance action from the hub."""
         self.delete(f"/v1/governance-actions/{digest}")
 
     def admit_node(self, node: str, *, signer: str, group: int, name: str) -> GovernanceActionResponse:
-        """Draft a node's admission."""
+        """Draft the governance action that admits a node.
+
+        Args:
+            node: The node's account address.
+            signer: The address of the key that signs its round messages.
+            group: The group that its points are credited to.
+            name: Its display name.
+        """
         body = {"node": node, "signer": signer, "group": group, "name": name}
         return parse_response(GovernanceActionResponse, self.post("/v1/nodes", body))
 
     def create_task(self, *, name: str, terms: Terms) -> GovernanceActionResponse:
-        """Draft a task's creation; its spec and initial adapter are stored already."""
+        """Draft the governance action that creates a task. Upload its spec and initial adapter first."""
         return parse_response(
             GovernanceActionResponse, self.post("/v1/tasks", {"name": name, "terms": terms.model_dump()})
         )
 
     def pause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the order to abort the open round, without faults, and open no other."""
+        """Draft the governance action that pauses a task. It aborts the open round without assigning faults.
+
+        Args:
+            task: The task's number.
+            if_match: An ETag; the request fails if the task has changed since.
+        """
         return parse_response(
             GovernanceActionResponse, self.post(f"/v1/tasks/{task}/pause", if_match=if_match)
         )
 
     def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the order to let rounds be requested again."""
+        """Draft the governance action that resumes a paused task. ``if_match`` is as in ``pause_task``."""
         return parse_response(
             GovernanceActionResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match)
         )
 
     def cancel_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the order to end a task."""
+        """Draft the governance action that cancels a task. ``if_match`` is as in ``pause_task``."""
         return parse_response(
             GovernanceActionResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match)
         )
@@ -88,42 +121,55 @@ class Client(Session):
     # Nodes
 
     def nodes(self) -> Iterator[NodeResponse]:
-        """All nodes, by address."""
+        """List all nodes, ordered by address."""
         return self._list(NodeResponse, "/v1/nodes")
 
     def report_sites(self, node: str, status: NetworkStatus) -> None:
-        """Say how the operator's own network is."""
+        """Report the status of the hospital sites in the operator's own network."""
         self.send("PUT", f"/v1/nodes/{node}/sites", json=status.model_dump(mode="json"))
 
     def report_egress(self, node: str, site: str, summary: EgressSummary) -> None:
-        """Say what left one of its sites."""
+        """Report a summary of the data that left a site.
+
+        Args:
+            node: The address of the operator's own node.
+            site: The site's name.
+            summary: The summary of its egress log.
+        """
         self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
 
     def report_withdrawal(
         self, node: str, *, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
-        """Say that records of the operator's own network were withdrawn."""
+        """Report that patient records were withdrawn in the operator's own network.
+
+        Args:
+            node: The address of the operator's own node.
+            task: The task that trained on the records.
+            first_round: The first round that trained on them.
+            records: The number of withdrawn records.
+        """
         body = {"task": task, "first_round": first_round, "records": records}
         return parse_response(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
 
     # Tasks
 
     def tasks(self) -> Iterator[TaskResponse]:
-        """All tasks on chain, by number."""
+        """List all tasks on chain, ordered by number."""
         return self._list(TaskResponse, "/v1/tasks")
 
     def task(self, task: int) -> TaskResponse:
-        """A task on chain."""
+        """Return the task with this number."""
         return parse_response(TaskResponse, self.get(f"/v1/tasks/{task}"))
 
     # Rounds
 
     def rounds(self, task: int) -> Iterator[RoundResponse]:
-        """A task's rounds, by number."""
+        """List a task's rounds in order."""
         return self._list(RoundResponse, f"/v1/tasks/{task}/rounds")
 
     def round(self, task: int, round_number: int) -> RoundResponse | None:
-        """A round; None before it is requested."""
+        """Return one round of a task, or None if it has not been requested yet."""
         try:
             return parse_response(RoundResponse, self.get(f"/v1/tasks/{task}/rounds/{round_number}"))
         except HubRejectedError as error:
@@ -134,98 +180,114 @@ class Client(Session):
     # The ledger
 
     def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsResponse]:
-        """Points in units, by task, round and node."""
+        """List the points awarded per task, round and node, in integer units, optionally filtered."""
         return self._list(PointsResponse, "/v1/points", task=task, node=node)
 
     def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultResponse]:
-        """Faults, by task, round and node."""
+        """List the faults recorded per task, round and node, optionally filtered."""
         return self._list(FaultResponse, "/v1/faults", task=task, node=node)
 
     # Models and artifacts
 
     def models(self, task: int | None = None) -> Iterator[ModelResponse]:
-        """The models of final rounds, newest first; all, or a task's."""
+        """List the models of final rounds, newest first, optionally of one task only."""
         return self._list(ModelResponse, "/v1/models", task=task)
 
     def compare_models(self, a: str, b: str) -> ComparisonResponse:
-        """The results of b less those of a."""
+        """Return the evaluation metrics of model ``b`` minus those of model ``a``. Both are digests."""
         return parse_response(ComparisonResponse, self.get("/v1/models/compare", a=a, b=b))
 
     def task_templates(self) -> Iterator[TaskTemplateResponse]:
-        """The base models that a draft can choose from."""
+        """List the task templates, which determine the base models that a draft task can use."""
         return self._list(TaskTemplateResponse, "/v1/task-templates")
 
     def put_task_template(self, spec_digest: str) -> TaskTemplateResponse:
-        """Offer a spec as a template; it and its initial adapter are stored already."""
+        """Publish a task spec as a template. Upload the spec and its initial adapter first."""
         return parse_response(TaskTemplateResponse, self.put(f"/v1/task-templates/{spec_digest}"))
 
     def delete_task_template(self, spec_digest: str) -> None:
-        """Take an task_template off the list."""
+        """Remove a task template."""
         self.delete(f"/v1/task-templates/{spec_digest}")
 
     def model_card(self, digest: str) -> str:
-        """What is known of a model, as a document for people."""
+        """Return the text of the model card for the model with this digest."""
         return self.send("GET", f"/v1/models/{digest}/card").text
 
     def upload(self, digest: str, file: Path) -> None:
-        """Store a file's bytes under their digest."""
+        """Upload a file as the artifact with this SHA-256 digest. Large uploads resume after interruptions."""
         artifacts.upload(self, digest, file)
 
     def upload_bytes(self, digest: str, data: bytes) -> None:
-        """Store bytes under their digest."""
+        """Upload bytes as the artifact with this SHA-256 digest."""
         self.send("PUT", f"/v1/artifacts/{digest}", content=data)
 
     def download(self, digest: str, file: Path) -> None:
-        """Write an artifact to a file, which appears when it is whole and right."""
+        """Download an artifact. The file appears only when it is complete and matches the digest."""
         artifacts.download(self, digest, file)
 
-    # What auditors take away
+    # Exports for auditors
 
     def export_evidence(self, task: int, file: BinaryIO) -> None:
-        """Write a task's evidence bundle."""
+        """Write a task's evidence bundle, a zip archive, to an open binary file."""
         artifacts.download_export(self, f"/v1/tasks/{task}/evidence", file)
 
     def export_audit_log(self, file: BinaryIO) -> None:
-        """Write the whole audit log."""
+        """Write the complete audit log to an open binary file."""
         artifacts.download_export(self, "/v1/audit/export", file)
 
-    # What happens
+    # Events
 
     def events(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[Event]:
-        """Every event after a number (None: from now on), also those while the hub or the network was away.
+        """Yield the hub's events as they happen, reconnecting after outages without missing any.
 
-        For ever, or until the first sign of life after ``for_s``: at most 15 s later.
+        Args:
+            after: The ID of the last event already seen, or None to start from now.
+            for_s: Stop at the first heartbeat after this many seconds, at most 15 s later. None never stops.
         """
         return (event for events in self.follow(after=after, for_s=for_s) for event in events)
 
     def follow(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[tuple[Event, ...]]:
-        """The same, and nothing, ``()``, whenever the stream has begun: from then on nothing is missed."""
+        """Yield events like ``events``, but in tuples, and an empty tuple each time the stream connects.
+
+        After the first empty tuple no event is missed, so that is the moment to read the current state.
+        """
         return EventStream(self, after, for_s=for_s).batches()
 
-    # Networks on their way in
+    # Enrolment
 
     def enrolments(self) -> Iterator[EnrolmentResponse]:
-        """Enrolments, oldest first."""
+        """List enrolments, oldest first."""
         return self._list(EnrolmentResponse, "/v1/enrolments")
 
     def invite_network(self, network: str, *, group: int, ttl_s: int) -> InviteResponse:
-        """Make an invite for one network."""
+        """Create an invite with which one network can enrol.
+
+        Args:
+            network: The network's name.
+            group: The group that its node will join.
+            ttl_s: How long the invite is valid.
+        """
         body = {"network": network, "group": group, "ttl_s": ttl_s}
         return parse_response(InviteResponse, self.post("/v1/enrolments/invites", body))
 
     def approve_enrolment(self, enrolment: int, check_number: str | None = None) -> EnrolmentDecisionResponse:
-        """Draft the admission of the network's node; with a check number, only if it is the statement's."""
+        """Approve an enrolment and draft the governance action that admits its node.
+
+        Args:
+            enrolment: The enrolment's ID.
+            check_number: If given, approve only if it matches that of the network's signed statement.
+        """
         body = {"check_number": check_number}
         return parse_response(
             EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/approval", body)
         )
 
     def end_enrolment(self, enrolment: int) -> EnrolmentDecisionResponse:
-        """End an approved enrolment, and draft the order that dismisses its node."""
+        """End an approved enrolment and draft the governance action that dismisses its node."""
         return parse_response(EnrolmentDecisionResponse, self.post(f"/v1/enrolments/{enrolment}/end"))
 
     def refuse_enrolment(self, enrolment: int, reason: str) -> EnrolmentResponse:
-        """Say no to a statement."""
+        """Reject an enrolment with a reason."""
         return parse_response(
             EnrolmentResponse, self.post(f"/v1/enrolments/{enrolment}/refusal", {"reason": reason})
         )
@@ -233,11 +295,11 @@ class Client(Session):
     # Tokens
 
     def tokens(self) -> Iterator[TokenResponse]:
-        """The tokens that were not revoked, oldest first."""
+        """List the API tokens that are not revoked, oldest first."""
         return self._list(TokenResponse, "/v1/tokens")
 
     def current_token(self) -> TokenResponse:
-        """The token of this session."""
+        """Return the details of the API token that this client uses."""
         return parse_response(TokenResponse, self.get("/v1/tokens/current"))
 
     def create_token(
@@ -249,40 +311,48 @@ class Client(Session):
         node: str | None = None,
         operations: Sequence[str] | None = None,
     ) -> TokenSecretResponse:
-        """Make a token."""
+        """Create an API token. The response holds its secret.
+
+        Args:
+            name: A label for the token.
+            role: The role whose permissions it has.
+            ttl_s: How long it is valid.
+            node: The address of the node that it is bound to, if any.
+            operations: The operations that it is restricted to, or None for all that the role allows.
+        """
         body = {"name": name, "role": role, "ttl_s": ttl_s, "node": node, "operations": operations}
         return parse_response(TokenSecretResponse, self.post("/v1/tokens", body))
 
     def rotate_token(self, token: int) -> TokenSecretResponse:
-        """Give a token a new secret; the old one is worthless at once."""
+        """Replace a token's secret. The old secret stops working at once."""
         return parse_response(TokenSecretResponse, self.post(f"/v1/tokens/{token}/rotation"))
 
     def revoke_token(self, token: int | None = None) -> None:
-        """Make a token worthless at once; without a number, the one that asks."""
+        """Revoke the token with this ID, or by default the one that this client uses."""
         self.delete(f"/v1/tokens/{'current' if token is None else token}")
 
     # Webhooks
 
     def webhooks(self) -> Iterator[WebhookResponse]:
-        """The receivers, by number."""
+        """List webhooks, ordered by ID."""
         return self._list(WebhookResponse, "/v1/webhooks")
 
     def create_webhook(self, url: str, kinds: Sequence[str] = ()) -> WebhookSecretResponse:
-        """Tell a receiver of what happens from now on."""
+        """Register a URL to receive future events, optionally only those of certain ``kinds``."""
         return parse_response(
             WebhookSecretResponse, self.post("/v1/webhooks", {"url": url, "kinds": list(kinds)})
         )
 
     def delete_webhook(self, webhook: int) -> None:
-        """Tell a receiver nothing more."""
+        """Delete a webhook."""
         self.delete(f"/v1/webhooks/{webhook}")
 
     def deliveries(self, webhook: int) -> Iterator[DeliveryResponse]:
-        """A receiver's deliveries, newest first."""
+        """List a webhook's deliveries, newest first."""
         return self._list(DeliveryResponse, f"/v1/webhooks/{webhook}/deliveries")
 
     def replay_delivery(self, webhook: int, delivery: int) -> DeliveryResponse:
-        """Deliver once more."""
+        """Send a webhook delivery again."""
         return parse_response(
             DeliveryResponse, self.post(f"/v1/webhooks/{webhook}/deliveries/{delivery}/replay")
         )
@@ -290,15 +360,15 @@ class Client(Session):
     # Sessions
 
     def sessions(self) -> Iterator[SessionResponse]:
-        """The browsers that are signed in, by number."""
+        """List the active dashboard sessions, ordered by ID."""
         return self._list(SessionResponse, "/v1/sessions")
 
     def end_session(self, session: int) -> None:
-        """Sign a browser out at once."""
+        """Sign a dashboard session out at once."""
         self.delete(f"/v1/sessions/{session}")
 
     def dashboard_ticket(self) -> TicketResponse:
-        """A link that signs one browser in, once."""
+        """Create a single-use link that signs a browser in to the dashboard."""
         return parse_response(TicketResponse, self.post("/dashboard/tickets"))
 
     def _list(self, model: type[Item], path: str, **query: str | int | None) -> Iterator[Item]:

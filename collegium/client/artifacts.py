@@ -1,4 +1,4 @@
-"""Artifacts to and from the hub; what breaks off goes on where it stopped."""
+"""Resumable upload and download of artifacts."""
 
 import hashlib
 import os
@@ -17,25 +17,36 @@ from collegium.system.retry import build_retrying
 from contracts.digests import format_digest
 
 RESUMABLE_FROM_BYTES = 8 << 20
-"""Larger files are sent in a way that can go on after a broken connection."""
+"""Files of at least this size are uploaded with the resumable protocol."""
 MAX_BYTES = 1 << 40
 _DISCARD_PARTIAL_CODES = ("wrong_bytes", "artifact_too_large", "range_not_satisfiable")
-"""Refusals after which what has come is worth nothing."""
+"""Error codes after which a partial download is useless."""
 _CHUNK_BYTES = 1 << 20
 _STALE_UPLOAD_TIMEOUT_S = 30.0
 _STALE_UPLOAD_POLL_S = 0.2
 _BACKOFF_STEP_S = 1.0
-"""The pause after an attempt that got no further grows by so much."""
+"""The backoff grows by this much with each attempt that makes no progress."""
 
 
 def upload(session: Session, digest: str, file: Path) -> None:
-    """Store a file's bytes under their digest. Raises HubError, OSError."""
+    """Upload a file to the hub, resuming after broken connections.
+
+    Args:
+        session: The connection to the hub.
+        digest: The file's SHA-256 digest.
+        file: The file to upload.
+
+    Raises:
+        HubError: The hub rejected the upload or stayed unreachable.
+        OSError: The file cannot be read.
+    """
     total_bytes = file.stat().st_size
     if total_bytes < RESUMABLE_FROM_BYTES:
         session.send("PUT", _path(digest), content=file.read_bytes(), max_attempts=MAX_ATTEMPTS)
         return
     offset_bytes = 0
-    for attempt in _retry_while_progressing(lambda: offset_bytes, start=-1):
+    retrying = _retry_while_progressing(lambda: offset_bytes, start=-1)
+    for attempt in retrying:
         offset_bytes = _offset(session, digest, total_bytes)
         if offset_bytes >= total_bytes:
             return
@@ -48,19 +59,27 @@ def upload(session: Session, digest: str, file: Path) -> None:
 
 
 def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:
-    """Write an artifact to a file, which appears when it is whole and right.
+    """Download an artifact. The file appears only when it is complete and matches the digest.
 
-    What a broken connection or a killed process has left beside the file is not fetched again.
+    The download resumes from a ``.part`` file that a broken connection or a killed process left behind.
+
+    Args:
+        session: The connection to the hub.
+        digest: The artifact's SHA-256 digest.
+        file: The destination.
+        max_bytes: The largest size to accept.
 
     Raises:
-        HubError: it is not there for this token, the hub does not answer, or gave other bytes or too many.
-        OSError: the file cannot be written.
+        HubError: The artifact is not available to this token, the hub is unreachable, or the data is too
+            large or does not match the digest.
+        OSError: The file cannot be written.
     """
     part = file.with_name(f"{file.name}.part")
     # In a shared folder another user can plant a link or a file under this predictable name.
     with open(part, "a+b", opener=lambda name, flags: os.open(name, flags | os.O_NOFOLLOW, 0o666)) as written:
         require_root_only(part)
-        # Another process may be at the same file, and have moved it when this one has its turn.
+        # Another process may be downloading the same file, and may have renamed it while we waited for the
+        # lock.
         wait_for_lock(written)
         if not _is_still_at(written, part):
             return download(session, digest, file, max_bytes)
@@ -82,12 +101,18 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
             written.flush()
             os.replace(part, file)
             return None
-    # What lay there may have been of another artifact.
+    # The partial file may have belonged to another artifact, so start again from the beginning.
     return download(session, digest, file, max_bytes)
 
 
 def download_export(session: Session, path: str, file: BinaryIO) -> None:
-    """Write what the hub makes anew for each request, so that it cannot go on. Raises HubError, OSError."""
+    """Download a response that the hub generates on each request, and that therefore cannot be resumed.
+
+    Args:
+        session: The connection to the hub.
+        path: The API path.
+        file: The open binary file to write to.
+    """
     with session.stream("GET", path, headers={}) as response:
         for chunk in response.iter_bytes():
             if response.num_bytes_downloaded > MAX_BYTES:
@@ -105,7 +130,7 @@ def _is_still_at(opened: BinaryIO, path: Path) -> bool:
 def _append_rest(
     session: Session, digest: str, written: BinaryIO, sha256: "hashlib._Hash", max_bytes: int
 ) -> "hashlib._Hash":
-    """Append what is missing, hashing it as it comes; the hash of the whole file."""
+    """Append the missing bytes to the partial file, and return the hash of the whole file."""
     for attempt in _retry_while_progressing(written.tell, start=written.tell()):
         headers = {"Range": f"bytes={written.tell()}-"} if written.tell() else {}
         with attempt, session.stream("GET", _path(digest), headers=headers) as response:
@@ -141,7 +166,7 @@ def _retry_while_progressing(position: Callable[[], int], start: int) -> Retryin
 
 
 def _offset(session: Session, digest: str, total_bytes: int) -> int:
-    """How much of it the hub has."""
+    """Return how many bytes of an upload the hub has received."""
     headers = {"Content-Range": f"bytes */{total_bytes}"}
     # The hub may not have noticed yet that the previous connection is gone.
     retrying = build_retrying(

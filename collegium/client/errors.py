@@ -1,10 +1,21 @@
-"""Why the hub did not do what was asked."""
+"""Errors of the REST client."""
 
 
 class HubError(Exception):
-    """The hub did not do what was asked; the message is one sentence for a person.
+    """Base class of all errors from requests to the hub. The message is suitable to show to a user.
 
-    ``status``, ``code`` and ``correlation_id`` are those of its problem document, where it gave one.
+    Attributes:
+        status: The HTTP status, or 0 if there was no error response.
+        code: The stable error code from the hub's problem document (RFC 9457), or one set by the client.
+        correlation_id: The ID of the request in the hub's log, if the hub sent one.
+
+    Example:
+        ```python
+        try:
+            hub.task(7)
+        except HubError as error:
+            print(error.status, error.code, error)
+        ```
     """
 
     def __init__(
@@ -17,8 +28,27 @@ class HubError(Exception):
 
 
 class HubUnavailableError(HubError):
-    """The hub is away or busy, or what it answers cannot be read; trying again may help."""
+    """The hub is unreachable or busy, or its response cannot be parsed. Retrying may help.
+
+    Example:
+        ```python
+        try:
+            tasks = list(hub.tasks())
+        except HubUnavailableError:
+            tasks = []  # try again later
+        ```
+    """
 
 
 class HubRejectedError(HubError):
-    """The hub said no, or gave other bytes than those of a digest; asking again will not help."""
+    """The hub rejected the request, or sent data that does not match its digest. Retrying will not help.
+
+    Example:
+        ```python
+        try:
+            hub.task(7)
+        except HubRejectedError as error:
+            if error.status == 404:
+                print("no such task")
+        ```
+    """

@@ -1,4 +1,4 @@
-"""Following the hub's events: a stream that breaks is taken up again after the last event that came."""
+"""Reads the hub's server-sent events, resuming after the last received event when the stream breaks."""
 
 import math
 import time
@@ -12,20 +12,30 @@ from collegium.system.retry import backoff_delay_s
 from contracts.api.events import EventResponse
 
 READ_TIMEOUT_S = 45.0
-"""The hub says every 15 s that it is there; a connection that is silent for longer is dead."""
+"""The hub sends a heartbeat every 15 s, so a connection that is silent for this long is dead."""
 RECONNECT_TIMEOUT_S = 120.0
 _INITIAL_RETRY_DELAY_S = 0.2
 _MAX_LINE_BYTES = 1 << 20
 
 
 class Event(EventResponse):
-    """Something that happened, with its number in the stream; numbers only grow."""
+    """An event of the hub with its ``id`` in the stream. IDs only increase."""
 
     id: int = 0
 
 
 class EventStream:
-    """Reads the stream; ``last_id`` is the last event's number, or that of the one before the first."""
+    """A reconnecting reader of the hub's event stream.
+
+    Args:
+        session: The connection to the hub.
+        after: The ID of the last event already seen, or None to start from now.
+        for_s: How long to read, or None for no limit.
+        reconnect_timeout_s: How long to keep reconnecting during an outage.
+
+    Attributes:
+        last_id: The ID after which the stream would resume.
+    """
 
     def __init__(
         self,
@@ -43,13 +53,11 @@ class EventStream:
         self._failures = 0
 
     def batches(self) -> Iterator[tuple[Event, ...]]:
-        """Events as they come; nothing, ``()``, whenever the stream has begun, also when it begins again.
-
-        Ends after ``for_s``.
+        """Yield events in tuples as they arrive, and an empty tuple each time the stream connects.
 
         Raises:
-            HubUnavailableError: the hub did not answer for ``patience_s``.
-            HubRejectedError: it does not let this token follow.
+            HubUnavailableError: The hub was unreachable for ``reconnect_timeout_s``.
+            HubRejectedError: The token may not read events.
         """
         while not self._is_over():
             try:
@@ -77,7 +85,7 @@ class EventStream:
                     yield event
 
     def _event(self, fields: dict[str, str]) -> tuple[Event, ...] | None:
-        """What a block of fields says; None for a sign of life."""
+        """Parse the fields of one server-sent event. Returns None for a heartbeat."""
         if "id" not in fields:
             return None
         try:
@@ -92,7 +100,7 @@ class EventStream:
         return (event,)
 
     def _wait(self, error: HubUnavailableError) -> None:
-        """Let some time pass before the next attempt. Raises the error when the hub was away for too long."""
+        """Back off before reconnecting, or raise ``error`` if the outage has lasted too long."""
         now_s = time.monotonic()
         if self._is_over():
             return
@@ -111,7 +119,7 @@ class EventStream:
 
 
 def _lines(response: httpx.Response) -> Iterator[str]:
-    """The stream's lines; only a line feed ends one, whatever else the text holds."""
+    """Split the stream at line feeds only, not at the other Unicode line breaks."""
     rest = b""
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")

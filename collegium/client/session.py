@@ -1,4 +1,4 @@
-"""HTTP with the hub: a token, a timeout, no redirects, and requests that are sent again but done once."""
+"""The HTTP layer of the REST client: authentication, errors, pagination and idempotent retries."""
 
 import uuid
 from collections.abc import Iterator, Mapping
@@ -20,7 +20,7 @@ _MAX_ERROR_BYTES = 1 << 16
 _INITIAL_RETRY_DELAY_S = 0.4
 _KEY_HEADER = "Idempotency-Key"
 _TRANSIENT_STATUSES = (408, 425, 429)
-"""What a busy hub, or a proxy before it, refuses now and not for ever: too slow, too early, too often."""
+"""Client errors that a busy hub or its proxy returns temporarily: timeout, too early, rate limit."""
 
 Model = TypeVar("Model", bound=BaseModel)
 
@@ -31,7 +31,15 @@ class _Page(BaseModel):
 
 
 class Session:
-    """Requests in the name of one token; without one, those that anybody may make."""
+    """An HTTP session with the hub, usable as a context manager. Every request may raise ``HubError``.
+
+    Args:
+        url: The hub's base URL.
+        token: An API token, or None for the operations that need no authentication.
+        timeout_s: The timeout of each socket operation.
+        max_attempts: How often ``post`` and ``put`` are tried when the hub is unreachable or busy.
+        transport: A custom httpx transport, for example in tests.
+    """
 
     def __init__(
         self,
@@ -53,15 +61,15 @@ class Session:
         self.close()
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close all connections."""
         self._http.close()
 
     def get(self, path: str, **query: str | int | None) -> Any:
-        """The JSON under a path. Raises HubError."""
+        """Send a GET request and return its JSON. Query parameters that are None are omitted."""
         return _json(self.send("GET", path, params=_drop_none(query)))
 
     def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
-        """The items of a list, page after page. Raises HubError."""
+        """Yield the items of a paginated list, fetching pages on demand."""
         cursor: str | None = None
         while True:
             page = parse_response(_Page, self.get(path, **query, cursor=cursor))
@@ -70,7 +78,13 @@ class Session:
                 return
 
     def post(self, path: str, body: Mapping[str, Any] | None = None, *, if_match: str | None = None) -> Any:
-        """The answer to a post, which is done once however often it is sent. Raises HubError."""
+        """Send a POST request and return its JSON. Retries carry an idempotency key, so it takes effect once.
+
+        Args:
+            path: The API path.
+            body: The JSON body, if any.
+            if_match: An ETag; the request fails if the resource has changed since.
+        """
         key = {_KEY_HEADER: str(uuid.uuid4())} if self._max_attempts > 1 else {}
         return _json(
             self.send(
@@ -79,16 +93,23 @@ class Session:
         )
 
     def put(self, path: str) -> Any:
-        """The answer to a put without a body. Raises HubError."""
+        """Send a PUT request without a body and return its JSON."""
         return _json(self.send("PUT", path, max_attempts=self._max_attempts))
 
     def delete(self, path: str, *, if_match: str | None = None) -> Any:
-        """The answer to a removal; None where there is none. Raises HubError."""
+        """Send a DELETE request and return its JSON, or None if the response has no body."""
         response = self.send("DELETE", path, headers=_condition(if_match))
         return _json(response) if response.content else None
 
     def send(self, method: str, path: str, *, max_attempts: int = 1, **arguments: Any) -> httpx.Response:
-        """An answer that is no refusal; where the hub does not answer, it is asked again. Raises HubError."""
+        """Send a request and return the successful response.
+
+        Args:
+            method: The HTTP method.
+            path: The API path.
+            max_attempts: How often to try after connection errors and HTTP 503.
+            **arguments: Passed to ``httpx.Client.request``.
+        """
         retrying = build_retrying(_is_transient, max_attempts=max_attempts, initial_s=_INITIAL_RETRY_DELAY_S)
         try:
             return retrying(lambda: raise_for_status(self._http.request(method, path, **arguments)))
@@ -99,7 +120,14 @@ class Session:
     def stream(
         self, method: str, path: str, *, headers: Mapping[str, str], **arguments: Any
     ) -> Iterator[httpx.Response]:
-        """An answer that is no refusal, before its body is read. Raises HubError."""
+        """Send a request once and yield the successful response with its body unread.
+
+        Args:
+            method: The HTTP method.
+            path: The API path.
+            headers: Additional request headers.
+            **arguments: Passed to ``httpx.Client.stream``.
+        """
         try:
             with self._http.stream(
                 method, path, headers=UNCOMPRESSED | dict(headers), **arguments
@@ -117,7 +145,7 @@ class Session:
 
 
 def parse_response(model: type[Model], data: Any) -> Model:
-    """An answer as its type. Raises HubUnavailableError when it is none."""
+    """Validate JSON data as ``model``. Raises ``HubUnavailableError`` if it does not fit."""
     try:
         return model.model_validate(data)
     except ValidationError as error:
@@ -128,14 +156,14 @@ def parse_response(model: type[Model], data: Any) -> Model:
 
 def _json(response: httpx.Response) -> Any:
     try:
-        # Not Python's own parser: what is nested deeply enough ends the process there.
+        # The standard library's parser can crash the process on deeply nested input.
         return from_json(response.content)
     except ValueError as error:
         raise HubUnavailableError(f"the hub's answer is no JSON: {sanitize_excerpt(str(error))}") from error
 
 
 def raise_for_status(response: httpx.Response) -> httpx.Response:
-    """The answer, unless it is a refusal. Raises HubError."""
+    """Return a successful response unchanged, or raise the ``HubError`` that its problem document describes."""
     if response.is_success:
         return response
     try:

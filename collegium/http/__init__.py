@@ -1,1 +1,1 @@
-"""Outgoing HTTP of every program: one client, with this machine's proxies and certificate authorities."""
+"""The HTTP client that all services share, with proxy support, CA bundles and deadlines."""

@@ -1,4 +1,4 @@
-"""The certificate authorities that are trusted: the system's, and those in the file ``COLLEGIUM_CA_FILE``."""
+"""The trusted certificate authorities (CAs): the system's, plus those in ``COLLEGIUM_CA_FILE``."""
 
 import os
 import socket
@@ -18,25 +18,29 @@ _UNKNOWN_CA = (2, 18, 19, 20, 21)
 
 
 class CaBundleError(OSError):
-    """The file of authorities cannot be read, or holds none."""
+    """The CA file cannot be read, is unsafe, or contains no certificate."""
 
 
 def load_ssl_context() -> ssl.SSLContext:
-    """What servers' certificates are checked by. Raises CaBundleError."""
+    """Return the cached SSL context that verifies servers. Raises ``CaBundleError``."""
     return _context(os.environ.get(CA_VARIABLE, ""))
 
 
 def ca_bundle_path() -> str | None:
-    """The same as one PEM file, for a library that takes nothing else; None: no file is named.
+    """Return the path of one PEM file with all trusted CAs, for libraries that accept no SSL context.
 
-    Raises CaBundleError.
+    Returns:
+        The path, or None if ``COLLEGIUM_CA_FILE`` is not set.
+
+    Raises:
+        CaBundleError: The configured file is unusable.
     """
     file = os.environ.get(CA_VARIABLE)
     return _combine_bundles(file) if file else None
 
 
 def describe_certificate_error(server: str, error: ssl.SSLCertVerificationError) -> str:
-    """Why a server's certificate is refused, and what mends it."""
+    """Return a message that says why the certificate of ``server`` failed verification, and the remedy."""
     machine, what = socket.gethostname(), f"the certificate of {server}"
     clock = f"the clock of {machine}, which shows {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
     if error.verify_code in _UNKNOWN_CA:
@@ -56,9 +60,9 @@ def describe_certificate_error(server: str, error: ssl.SSLCertVerificationError)
 
 @cache
 def _context(file: str) -> ssl.SSLContext:
-    """Made once: reading the system's authorities takes longer than a request."""
+    """Build the context once: loading the system's CAs takes longer than a request."""
     context = ssl.create_default_context()
-    # A hospital may hand out the authority that signs its servers, and not the root above it.
+    # A hospital may distribute the intermediate CA that signs its servers, without the root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         if file:
@@ -76,7 +80,7 @@ def _context(file: str) -> ssl.SSLContext:
 
 @cache
 def _combine_bundles(file: str) -> str:
-    """In memory, so that no end of this process leaves it behind."""
+    """Concatenate the bundles in an in-memory file, so that nothing is left behind after a crash."""
     _context(file)
     descriptor = os.memfd_create("authorities")
     with open(descriptor, "wb", closefd=False) as joined:

@@ -1,7 +1,7 @@
-"""The HTTP client of hub, coordinator, node, commands and verifier.
+"""The HTTP client of hub, round coordinator, node, CLI and verifier.
 
-It follows no redirect. Where a server cannot be reached, the text of httpx's error is one sentence with the
-remedy. It names host and port, never the rest of an address: that may hold a key.
+It follows no redirects. Connection errors carry a one-sentence message with a remedy. The message names host
+and port but never the rest of the URL, which may contain an API key.
 """
 
 import socket
@@ -20,7 +20,7 @@ from collegium.http.proxies import PORTS, find_proxy
 from contracts.sanitize import sanitize_excerpt
 
 UNCOMPRESSED = {"Accept-Encoding": "identity"}
-"""What a request says, so that an honest server does not compress."""
+"""Request header that tells the server not to compress its response."""
 _IDLE_S = 5.0
 _MAX_CONNECTIONS = 100
 _FAILURES = (httpcore.TimeoutException, httpcore.NetworkError, httpcore.ProtocolError, httpcore.ProxyError)
@@ -33,7 +33,14 @@ def open_client(
     headers: Mapping[str, str] | None = None,
     transport: httpx.BaseTransport | None = None,
 ) -> httpx.Client:
-    """A client; ``timeout_s`` is for each silence (``deadline`` bounds a whole exchange)."""
+    """Return an ``httpx.Client`` that uses this machine's proxy settings and trusted CAs.
+
+    Args:
+        base_url: The prefix of relative request URLs.
+        timeout_s: The timeout of each socket operation. Use ``deadline`` to limit a whole request.
+        headers: Headers to send with every request.
+        transport: A transport to use instead of the default ``Transport``.
+    """
     return httpx.Client(
         base_url=base_url,
         headers=headers,
@@ -44,16 +51,16 @@ def open_client(
 
 
 def uncompressed_chunks(response: httpx.Response) -> Iterator[bytes]:
-    """The body of an answer that is not trusted, piece by piece. Errors as ``require_uncompressed``."""
+    """Yield the body of an untrusted response in chunks. Raises ``httpx.DecodingError`` if it is compressed."""
     require_uncompressed(response)
     yield from response.iter_raw()
 
 
 def require_uncompressed(response: httpx.Response) -> None:
-    """What is compressed grows a thousandfold when it is read, all of it before a size can be checked.
+    """Reject a compressed response, which could expand a thousandfold before its size can be checked.
 
     Raises:
-        httpx.DecodingError: it is compressed.
+        httpx.DecodingError: The response has a content encoding.
     """
     if response.headers.get("Content-Encoding", "").strip().lower() not in ("", "identity"):
         raise httpx.DecodingError("it answered with compressed data, which was not asked for")
@@ -61,7 +68,7 @@ def require_uncompressed(response: httpx.Response) -> None:
 
 @dataclass(frozen=True)
 class _Route:
-    """The connections to one server; ``proxy`` is the one on the way, as a sentence names it."""
+    """The connection pool for one server, with labels of server and proxy for error messages."""
 
     pool: httpcore.ConnectionPool
     server: str
@@ -69,15 +76,20 @@ class _Route:
 
 
 class Transport(httpx.BaseTransport):
-    """Connections by this machine's proxies and authorities, which are looked at once for each server."""
+    """httpx transport that honours proxy variables, trusted CAs and ``deadline``.
+
+    Proxy and CA settings are read once per server.
+
+    Args:
+        ssl_context: A context that verifies servers instead of this machine's trusted CAs.
+    """
 
     def __init__(self, ssl_context: ssl.SSLContext | None = None) -> None:
-        """With ``ssl_context``, its authorities are believed in place of this machine's."""
         self._context = ssl_context
         self._routes: dict[tuple[str, bytes], _Route] = {}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        """The answer, before its body is read. Raises httpx.TransportError."""
+        """Send a request and return the response with its body unread. Raises ``httpx.TransportError``."""
         url = request.url
         if (origin := (url.scheme, url.netloc)) not in self._routes:
             self._routes.setdefault(origin, _route_to(url, self._context))
@@ -100,7 +112,7 @@ class Transport(httpx.BaseTransport):
         )
 
     def close(self) -> None:
-        """Let go of the connections."""
+        """Close all connections."""
         for route in self._routes.values():
             route.pool.close()
 
@@ -155,7 +167,7 @@ def _translate_errors(route: _Route) -> Iterator[None]:
         yield
     except (*_FAILURES, UnicodeError) as error:
         kind = getattr(httpx, type(error).__name__, httpx.ConnectError)
-        # Without its cause: what a server sent in place of HTTP may repeat the address, key and all.
+        # Drop the cause: a non-HTTP response may echo the URL, including its API key.
         raise kind(_describe_error(route, error)) from None
 
 

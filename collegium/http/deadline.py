@@ -1,7 +1,7 @@
-"""A deadline for a whole exchange, however slowly the other side speaks.
+"""A deadline for a whole HTTP request, however slowly the peer responds.
 
-The timeouts of HTTP libraries are for each silence, so that one byte every few seconds would hold a caller
-for ever. Here every step on a socket gets only the time that is left.
+The timeouts of HTTP libraries apply to each socket operation, so a peer that sends one byte every few seconds
+could block a caller forever. Here each operation gets only the time that remains.
 """
 
 import math
@@ -20,7 +20,7 @@ _deadline_s = ContextVar("deadline", default=math.inf)
 
 @contextmanager
 def deadline(seconds: float) -> Iterator[None]:
-    """What this thread sends and receives in the block times out when so many seconds are over."""
+    """Make this thread's I/O through ``DeadlineBackend`` time out ``seconds`` after entering the block."""
     token = _deadline_s.set(time.monotonic() + seconds)
     try:
         yield
@@ -29,12 +29,12 @@ def deadline(seconds: float) -> Iterator[None]:
 
 
 class DeadlineBackend(httpcore.SyncBackend):
-    """httpcore's connections, under the deadline of whoever uses them."""
+    """httpcore network backend whose connections honour the caller's ``deadline``."""
 
     def connect_tcp(
         self, host: str, port: int, timeout: float | None = None, *more: Any, **options: Any
     ) -> httpcore.NetworkStream:
-        """A new connection."""
+        """Open a TCP connection within the remaining time."""
         left_s = _remaining_s(timeout, httpcore.ConnectTimeout)
         return _Stream(super().connect_tcp(host, port, left_s, *more, **options))
 
@@ -53,7 +53,7 @@ class _Stream(httpcore.NetworkStream):
     def start_tls(
         self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, timeout: float | None = None
     ) -> httpcore.NetworkStream:
-        # Python's timeout of a handshake is for all of it.
+        # Python applies this timeout to the whole handshake.
         left_s = _remaining_s(timeout, httpcore.ConnectTimeout)
         return _Stream(self._stream.start_tls(ssl_context, server_hostname, left_s))
 

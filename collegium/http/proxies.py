@@ -1,4 +1,4 @@
-"""Which proxy a request goes through: the one that the environment names, and none to this machine itself."""
+"""Proxy selection from the standard environment variables. Loopback addresses are never proxied."""
 
 import ipaddress
 import os
@@ -11,7 +11,13 @@ _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 def find_proxy(scheme: str, host: str, port: int) -> tuple[str, str] | None:
-    """The variable that names the proxy for a server, and the proxy's address; None: there is none."""
+    """Return the environment variable and the URL of the proxy for a server, or None to connect directly.
+
+    Args:
+        scheme: "http" or "https".
+        host: The server's host name or IP address.
+        port: The server's port.
+    """
     named = getproxies_environment()
     if _is_direct(host, named.get("no", "")) or proxy_bypass_environment(f"{host}:{port}", named):
         return None
@@ -22,25 +28,25 @@ def find_proxy(scheme: str, host: str, port: int) -> tuple[str, str] | None:
 
 
 def find_outbound_port(url: str) -> int | None:
-    """The port that a request to an address connects to: its proxy's, or its own. None: it is no address."""
+    """Return the TCP port that a request to ``url`` connects to: the proxy's or the server's. None if invalid."""
     server = urlsplit(url)
     port = server.port or PORTS.get(server.scheme)
     if port is None or (proxy := find_proxy(server.scheme, server.hostname or "", port)) is None:
         return port
-    with suppress(ValueError):  # the request says what is wrong with it
+    with suppress(ValueError):  # the request itself will report the invalid proxy
         return urlsplit(proxy[1]).port or PORTS.get(urlsplit(proxy[1]).scheme)
     return None
 
 
 def build_no_proxy_env(*more_hosts: str) -> dict[str, str]:
-    """Variables that keep a library with a client of its own, Flower, from asking a proxy for loopback."""
+    """Return ``NO_PROXY`` variables that add loopback and ``more_hosts``, for libraries such as Flower."""
     before = os.environ.get("no_proxy", os.environ.get("NO_PROXY", ""))
     hosts = dict.fromkeys(filter(None, (*map(str.strip, before.split(",")), *_LOOPBACK, *more_hosts)))
     return dict.fromkeys(("no_proxy", "NO_PROXY"), "*" if "*" in hosts else ",".join(hosts))
 
 
 def _is_direct(host: str, no_proxy: str) -> bool:
-    """Whether a host is this machine, or in a network of NO_PROXY: the standard library knows neither."""
+    """Return whether a host is local or in a CIDR range of ``NO_PROXY``. The standard library checks neither."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

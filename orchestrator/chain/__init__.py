@@ -1,1 +1,1 @@
-"""The EVM chain: calls and ports, JSON-RPC behind them, and signatures of wallets."""
+"""The hub's access to the chain: deployment, reading, sending, the outbox and the projection."""

@@ -1,4 +1,4 @@
-"""The domain's calls as call data for the contracts."""
+"""Encodes the hub's call objects as transaction data."""
 
 from collegium.chain.bindings import encode_function
 from collegium.chain.transactions import CallData
@@ -8,11 +8,11 @@ from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteAc
 
 
 def encode_call(deployment: Deployment, call: Call) -> CallData:
-    """What a transaction carries that makes a call. Errors as ``encode_deployment_call``."""
+    """Return the recipient and calldata of a call. Raises like ``encode_deployment_call``."""
     if isinstance(call, ExecuteAction):
         return CallData(deployment.council, "0x" + call.file.calldata.hex())
     _, contract, function = CALLS[type(call)]
-    # The other fields of a proposal are the secret that its seal keeps.
+    # A proposal's other fields are the digests behind its seal, and must stay secret.
     arguments = (call.message, call.signature) if isinstance(call, RelayProposal) else vars(call).values()
     return encode_deployment_call(deployment, contract, function, *arguments)
 
@@ -20,10 +20,16 @@ def encode_call(deployment: Deployment, call: Call) -> CallData:
 def encode_deployment_call(
     deployment: Deployment, contract: ContractName, function: str, *arguments: object
 ) -> CallData:
-    """What a transaction carries that calls any function of the deployment.
+    """Return the recipient and calldata for any function of the deployed contracts.
+
+    Args:
+        deployment: The contracts' addresses.
+        contract: The contract to call.
+        function: The function's Solidity name.
+        *arguments: Its arguments.
 
     Raises:
-        ContractRevertError: the contract is not there, or the arguments do not fit; trying again cannot help.
+        ContractRevertError: The contract is not deployed, or the arguments do not fit. Retrying cannot help.
     """
     if contract not in deployment.addresses:
         raise ContractRevertError(f"this deployment has no {contract}")

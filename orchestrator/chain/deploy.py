@@ -1,7 +1,7 @@
-"""Deploys a consortium's contracts. Who pays for that keeps no right over them.
+"""Deploys a consortium's contracts. The deployer pays for the gas but keeps no rights over them.
 
-Tasks names Rounds, and Rounds names Tasks, so Tasks gets the address that Rounds will have: the one that
-follows from the deployer's nonce. The deployer must send nothing else meanwhile; Rounds checks the wiring.
+``Tasks`` and ``Rounds`` refer to each other, so ``Tasks`` is given the future address of ``Rounds``, computed
+from the deployer's nonce. The deployer must send no other transaction meanwhile; ``Rounds`` checks the link.
 """
 
 from collections.abc import Sequence
@@ -38,16 +38,27 @@ def deploy(
     collateral: int = 0,
     randomness: str | None = None,
 ) -> Deployment:
-    """Deploy everything and return where it is; ``threshold`` of the ``members`` sign an order.
+    """Deploy all contracts and return their addresses.
 
-    There is a treasury only with a ``token`` (an ERC-20), or with the holder of a new test token.
-    ``randomness`` is the address of the consortium's own ``IRandomness``; else seeds are block hashes.
-    The chain, the token and the source of randomness are checked before any gas is spent.
+    The chain, the token and the source of randomness are checked before any gas is spent. A treasury is
+    deployed only with ``token`` or ``test_token_holder``.
+
+    Args:
+        rpc_url: The chain's JSON-RPC endpoint.
+        deployer_key: The private key of the account that pays for the gas.
+        members: The addresses of the founding council.
+        threshold: How many members must sign a governance action.
+        helper: The address of the hub's relayer, which may request rounds.
+        min_phase_s: The shortest phase duration that a task may set.
+        token: The address of the ERC-20 token for payments.
+        test_token_holder: Deploy a test token for payments, and mint its supply to this address.
+        collateral: Each node's deposit per task, in base units of the token.
+        randomness: The address of a custom ``IRandomness``. By default, seeds are block hashes.
 
     Raises:
-        UnsupportedEvmError: the chain's EVM is too old for the contracts.
-        ChainError: the chain could not be asked, or a transaction was not mined in time.
-        ContractRevertError: the token or the source of randomness is unusable, or a constructor reverted.
+        UnsupportedEvmError: The chain's EVM is too old for the contracts.
+        ChainError: The endpoint failed, the deployer lacks funds, or a transaction was not mined in time.
+        ContractRevertError: The token or the source of randomness is unusable, or a constructor reverted.
     """
     rpc = Rpc(rpc_url)
     chain_id, head = rpc.request_int("eth_chainId"), rpc.request_int("eth_blockNumber")

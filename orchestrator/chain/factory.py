@@ -1,4 +1,4 @@
-"""The EVM chain behind the ports of ``orchestrator.chain.ports``."""
+"""Builds the JSON-RPC implementations of the ports in ``orchestrator.chain.ports``."""
 
 from pathlib import Path
 
@@ -13,7 +13,13 @@ from orchestrator.chain.reader import RpcChainReader
 def open_reader(
     rpc: str | EndpointPool, deployment: Deployment, *, timeout_s: float = TIMEOUT_S
 ) -> ChainReader:
-    """A reader of the deployment's contracts. Opening does no network I/O."""
+    """Return a reader of the deployment's blocks and events. Does no network I/O.
+
+    Args:
+        rpc: An endpoint's URL, or a pool of endpoints.
+        deployment: The contracts' addresses and chain ID.
+        timeout_s: The deadline of each request.
+    """
     return RpcChainReader(Rpc(rpc, deployment.chain_id, timeout_s=timeout_s), deployment)
 
 
@@ -25,6 +31,17 @@ def open_lane(
     rules: OutboxRules | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> TransactionLane:
-    """The hub's sending account. Opening does no network I/O. Raises ChainKeyError."""
+    """Return the relayer's transaction sender for the outbox. Does no network I/O.
+
+    Args:
+        rpc: An endpoint's URL, or a pool of endpoints.
+        deployment: The contracts' addresses and chain ID.
+        key_file: The file with the relayer's private key.
+        rules: Fee and batch limits, or None for the defaults.
+        timeout_s: The deadline of each request.
+
+    Raises:
+        ChainKeyError: The key file is missing, invalid or accessible to other users.
+    """
     connection = Rpc(rpc, deployment.chain_id, timeout_s=timeout_s)
     return RpcTransactionLane(connection, deployment, read_key(key_file), rules or OutboxRules())

@@ -1,4 +1,4 @@
-"""The relayer's account as the outbox uses it: the domain's calls, alone or in batches, and receipts."""
+"""The outbox's transaction sender: signs single calls and batches for the relayer, and reads receipts."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -22,14 +22,22 @@ from orchestrator.chain.ports import (
 )
 
 _MAX_BATCH_BYTES = 120 * 1024
-"""Nodes pass on no transaction above 128 KiB: its nonce, and all after it, would wait for ever."""
+"""Clients do not propagate transactions above 128 KiB. One would block its nonce and all later ones forever.
+"""
 _WALLETS, _WALLET_GAS = 8, 100_000
-"""One estimate stands for many calls, and a contract wallet may take so much more (``Signatures.sol``).
-A large batch has room for more of them anyway; gas that is not used is not paid."""
+"""Extra gas for up to 8 contract wallets per batch, since one estimate covers many calls and checking a
+wallet's signature costs more (``Signatures.sol``). Larger batches have slack anyway; unused gas is free."""
 
 
 class RpcTransactionLane(TransactionSender):
-    """The ``TransactionLane`` port over JSON-RPC."""
+    """JSON-RPC implementation of ``TransactionLane``.
+
+    Args:
+        rpc: The connection to the chain.
+        deployment: The contracts' addresses and chain ID.
+        private_key: The relayer's key.
+        rules: Fee and batch limits.
+    """
 
     def __init__(self, rpc: Rpc, deployment: Deployment, private_key: str, rules: OutboxRules) -> None:
         super().__init__(rpc, deployment.chain_id, private_key, rules.max_fee_wei)
@@ -41,16 +49,16 @@ class RpcTransactionLane(TransactionSender):
         """Estimate, price and sign a call.
 
         Raises:
-            ContractRevertError: the contract would revert, or the arguments do not fit its types.
+            ContractRevertError: The call would revert, or its arguments do not fit the function's types.
         """
         data = encode_call(self._deployment, call)
         return self._sign(data, self._estimate(data), nonce)
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
-        """Estimate, price and sign one transaction that carries as many of the calls as may share one.
+        """Estimate, price and sign one transaction with as many of the calls as fit the gas and size limits.
 
-        Each call is tried by itself, which says which the contract refuses. The sum of their gas has every
-        call's own base cost in it, so it is more than the batch takes.
+        Each call is simulated alone to find those that revert. Every estimate includes a transaction's base
+        cost, so their sum exceeds what the batch needs.
         """
         messages: dict[int, CallData] = {}
         refused: dict[int, str] = {}
@@ -81,7 +89,7 @@ class RpcTransactionLane(TransactionSender):
         return SignedBatch(self._sign(data, gas, nonce), tuple(taken), refused)
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
-        """The receipt, or None while the transaction is not mined."""
+        """Return a transaction's receipt, or None if it is not mined yet."""
         found = self._rpc.request("eth_getTransactionReceipt", transaction_hash)
         if found is None:
             return None
@@ -96,7 +104,7 @@ class RpcTransactionLane(TransactionSender):
             )
 
     def _skipped(self, logs: Sequence[dict[str, Any]]) -> dict[int, str]:
-        # A batch has a log for every message, and reading them all takes its time.
+        # A batch emits a log per message and decoding is slow, so decode only the skips.
         decoded = [self._decoder.decode(log, only=RelaySkipped) for log in logs]
         skips = [event for event in decoded if isinstance(event, RelaySkipped)]
         return {skip.index: lookup_error_name(skip.reason) for skip in skips}

@@ -1,7 +1,7 @@
-"""The chain as the control plane sees it: blocks with events, calls, and the two ports to read and to send.
+"""The hub's interfaces to the chain: ``ChainReader``, ``TransactionLane``, and the types they exchange.
 
-The events themselves are everybody's (``contracts.protocol.events``). An adapter translates JSON-RPC to these types;
-the projection and the outbox know nothing else of a chain.
+The projection and the outbox depend only on these types, not on JSON-RPC. The event classes are shared with
+the other packages and live in ``contracts.protocol.events``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -32,7 +32,7 @@ from contracts.protocol.messages import (
 
 @dataclass(frozen=True)
 class Block:
-    """One block of the chain."""
+    """The header fields of a block that the hub uses."""
 
     number: int
     hash: str
@@ -42,7 +42,7 @@ class Block:
 
 @dataclass(frozen=True)
 class IndexedEvent:
-    """An event and where it lies; unique by (transaction_hash, block_hash, log_index)."""
+    """An event and its position on the chain; unique by (transaction_hash, block_hash, log_index)."""
 
     event: Event
     block_number: int
@@ -51,18 +51,20 @@ class IndexedEvent:
     log_index: int
 
 
-# Calls, one per transaction that the hub sends; all from the relayer's account.
+# The contract calls that the hub sends, all from the relayer's account.
 
 
 @dataclass(frozen=True)
 class ExecuteAction:
-    """An order of the council, with just the signatures that are sent."""
+    """Executes a governance action. ``file`` holds exactly the signatures to send."""
 
     file: GovernanceActionFile
 
 
 @dataclass(frozen=True)
 class AnchorEpoch:
+    """Anchors the Merkle root of the audit log's rows ``first`` to ``last`` on chain."""
+
     root: str
     first: int
     last: int
@@ -70,64 +72,82 @@ class AnchorEpoch:
 
 @dataclass(frozen=True)
 class RequestRound:
+    """Opens a task's next round."""
+
     task: int
 
 
 @dataclass(frozen=True)
 class Advance:
+    """Ends the current phase of a task's open round."""
+
     task: int
 
 
 @dataclass(frozen=True)
 class BookRound:
+    """Records a task's next closed round in the treasury and collects its fines."""
+
     task: int
 
 
 @dataclass(frozen=True)
 class Claim:
+    """Pays a group its share of a finished task's pool."""
+
     task: int
     group: int
 
 
 @dataclass(frozen=True)
 class Withdraw:
+    """Returns a node's collateral for a task."""
+
     task: int
     node: str
 
 
 @dataclass(frozen=True)
 class Refund:
+    """Returns a funder's share of what a task did not pay out."""
+
     task: int
     funder: str
 
 
 class _Relay:
-    """What a node signs. Each is also the body of the request that hands it in."""
+    """A node's message that the hub relays. Each subclass is also the body of the request that submits it."""
 
     __pydantic_config__ = ConfigDict(extra="forbid")
 
 
 @dataclass(frozen=True)
 class RelayApproval(_Relay):
+    """A node's signed approval of a task."""
+
     message: Approval
     signature: Signature
 
 
 @dataclass(frozen=True)
 class RelayRevocation(_Relay):
+    """A node's signed revocation of its approval."""
+
     message: Revocation
     signature: Signature
 
 
 @dataclass(frozen=True)
 class RelayRotation(_Relay):
+    """A node's signed change of its signing key."""
+
     message: Rotation
     signature: Signature
 
 
 @dataclass(frozen=True)
 class RelayProposal(_Relay):
-    """A signed seal. The digests behind it stay at the hub, secret, until Training is over."""
+    """A signed, sealed proposal. The hub keeps the two digests secret until the Training phase ends."""
 
     message: Proposal
     signature: Signature
@@ -136,35 +156,43 @@ class RelayProposal(_Relay):
 
     @property
     def opening(self) -> Opening:
-        """What is to open its seal."""
+        """The message that opens this proposal's seal."""
         header = self.message.model_dump(exclude={"seal"})
         return Opening(**header, adapter_digest=self.adapter_digest, report_digest=self.report_digest)
 
 
 @dataclass(frozen=True)
 class RelayOpening(_Relay):
+    """The digests behind a sealed proposal. The seal authenticates them, so there is no signature."""
+
     message: Opening
 
 
 @dataclass(frozen=True)
 class RelayCommit(_Relay):
+    """A voter's signed commitment to its scores."""
+
     message: Commit
     signature: Signature
 
 
 @dataclass(frozen=True)
 class RelayReveal(_Relay):
+    """A voter's scores and salt. The commitment authenticates them, so there is no signature."""
+
     message: Reveal
 
 
 @dataclass(frozen=True)
 class RelayAttestation(_Relay):
+    """A voter's signed attestation of the aggregate."""
+
     message: Attestation
     signature: Signature
 
 
 NodeMessageCall = RelayApproval | RelayRevocation | RelayRotation
-"""Messages without a round: each uses up one of the node's nonces."""
+"""Messages that belong to no round. Each consumes one of the node's nonces."""
 RoundMessageCall = RelayProposal | RelayOpening | RelayCommit | RelayReveal | RelayAttestation
 TreasuryCall = BookRound | Claim | Withdraw | Refund
 Call = (
@@ -174,9 +202,12 @@ Call = (
 
 @dataclass(frozen=True)
 class SignedBatch:
-    """A transaction that carries several calls, and what became of each, by its place in the request.
+    """A transaction that carries several calls. Calls that are neither taken nor refused did not fit.
 
-    What is neither taken nor refused did not fit. ``transaction`` None: every call was refused.
+    Attributes:
+        transaction: The signed transaction, or None if every call would revert.
+        taken: The indices of the included calls.
+        refused: The revert reason of each call that would revert, by index.
     """
 
     transaction: SignedTransaction | None
@@ -186,9 +217,10 @@ class SignedBatch:
 
 @dataclass(frozen=True)
 class Receipt:
-    """What became of a mined transaction; ``skipped`` has the reason of each call that a batch left out.
+    """The outcome of a mined transaction.
 
-    The reason is the name of the contract's error, empty where the call gave none: it ran out of gas.
+    ``skipped`` maps the index of each call that a batch skipped to the name of the contract's error. The name
+    is empty if the call ran out of gas.
     """
 
     transaction_hash: str
@@ -200,72 +232,72 @@ class Receipt:
 
 
 class ChainReader(Protocol):
-    """Reads blocks, events and the few facts that are not in an event."""
+    """Reads blocks, events, and the few contract states that no event reports."""
 
     def head(self) -> Block:
-        """The newest block."""
+        """Return the latest block."""
 
     def block(self, number: int) -> Block:
-        """The block at a height."""
+        """Return the block with this number."""
 
     def blocks(self, first_block: int, last_block: int) -> Sequence[Block]:
-        """The blocks of a range, each the parent of the next."""
+        """Return the blocks of an inclusive range, each the parent of the next."""
 
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
-        """All events of the deployment's contracts in a range of blocks, in their order."""
+        """Return all events of the deployment's contracts in an inclusive block range, in order."""
 
     def is_due(self, task: int) -> bool:
-        """Whether ``advance`` would move the task's open round in the next block."""
+        """Return whether ``advance`` would end the current phase of the task's round in the next block."""
 
     def seats(self, task: int) -> tuple[str, ...]:
-        """Whom a request for the task's next round would seat now."""
+        """Return the nodes that would take part if the task's next round were requested now."""
 
 
 class TransactionLane(Protocol):
-    """One sending account: signs, broadcasts and follows its transactions, one nonce after the other."""
+    """Signs, broadcasts and tracks the transactions of one account, in nonce order."""
 
     @property
     def sender(self) -> str:
         """The account's address."""
 
     def next_nonce(self) -> int:
-        """The account's nonce counting transactions that are mined."""
+        """Return the account's next nonce, counting only mined transactions."""
 
     def nonce_at(self, block_number: int) -> int:
-        """The account's next nonce as of the end of a block."""
+        """Return the account's next nonce as of the end of a block."""
 
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
         """Estimate, price and sign a call.
 
         Raises:
-            ContractRevertError: the contract would revert.
+            ContractRevertError: The call would revert.
         """
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
-        """Estimate, price and sign one transaction that carries as many of the calls as may share one.
+        """Estimate, price and sign one transaction with as many of the calls as fit.
 
-        A call that the contract refuses now is left out, with its reason; one that it refuses when the
-        transaction is mined is skipped there, and the receipt says so. At least one is taken or refused.
+        A call that would revert now is left out with its reason. One that reverts when mined is skipped, and
+        the receipt reports it. At least one call is taken or refused.
         """
 
     def market(self) -> FeeEstimate:
-        """What the next block asks for a unit of gas."""
+        """Return the current base fee and the suggested tip."""
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        """The same transaction at the same nonce, signed for other fees."""
+        """Sign the same transaction again, at the same nonce and with other fees."""
 
     def broadcast(self, transaction: SignedTransaction) -> None:
-        """Hand a signed transaction to the chain; handing it twice is harmless.
+        """Send a signed transaction to the chain. Sending it twice is harmless.
 
         Raises:
-            NonceUsedError: it can never be mined, because another transaction took its nonce.
+            NonceUsedError: It can never be mined, because another transaction used its nonce.
         """
 
     def knows(self, transaction_hash: str) -> bool:
-        """Whether the chain has the transaction, mined or waiting."""
+        """Return whether the chain has the transaction, mined or pending."""
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
-        """The receipt, or None while the transaction is not mined."""
+        """Return a transaction's receipt, or None if it is not mined yet."""
 
 
 CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
@@ -286,18 +318,18 @@ CALLS: dict[type[Call], tuple[str, ContractName, str]] = {
     RelayReveal: ("reveal", "Rounds", "reveal"),
     RelayAttestation: ("attestation", "Rounds", "attest"),
 }
-"""Of each call: its kind in the outbox, and the contract and function whose arguments its fields are."""
+"""For each call type: its kind in the outbox, and the contract and function that take its fields."""
 
 
 @dataclass(frozen=True)
 class OutboxRules:
-    """How the outbox treats its transactions."""
+    """The outbox's settings for finality, fees and batching."""
 
     confirmations: int = 12
-    """Blocks on top of a block that make it final."""
+    """The number of later blocks after which a block counts as final."""
     stuck_after_s: int = 60
-    """How long a transaction may wait before it is replaced, if the fees outgrew it."""
+    """How long a transaction may stay pending before it is replaced, if fees have risen above its offer."""
     max_fee_wei: int = DEFAULT_MAX_FEE_WEI
-    """The most that a transaction offers for a unit of gas."""
+    """The most that a transaction offers per unit of gas."""
     max_batch_gas: int = 8_000_000
-    """The gas by estimate that the messages in one batch may use."""
+    """The limit on the summed gas estimates of the messages in one batch."""

@@ -1,4 +1,4 @@
-"""Reads blocks, events and facts from the chain."""
+"""Reads blocks, events and contract state from the chain over JSON-RPC."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
@@ -13,11 +13,11 @@ from contracts.protocol.events import RelaySkipped, emitter_addresses
 from orchestrator.chain.ports import Block, ChainError, IndexedEvent
 
 _BATCH_BLOCKS = 100
-"""Blocks whose headers and logs are in memory at once."""
+"""The number of blocks whose headers and logs are held in memory at once."""
 
 
 class RpcChainReader:
-    """The ``ChainReader`` port over JSON-RPC."""
+    """JSON-RPC implementation of ``ChainReader``."""
 
     def __init__(self, rpc: Rpc, deployment: Deployment) -> None:
         self._rpc = rpc
@@ -26,40 +26,40 @@ class RpcChainReader:
         self._emitters = emitter_addresses(deployment)
 
     def head(self) -> Block:
-        """The newest block."""
+        """Return the latest block."""
         return _parse_block(self._rpc.head())
 
     def block(self, number: int) -> Block:
-        """The block at a height."""
+        """Return the block with this number."""
         return self.blocks(number, number)[0]
 
     def blocks(self, first_block: int, last_block: int) -> Sequence[Block]:
-        """The blocks of a range, each the parent of the next.
+        """Return the blocks of an inclusive range, each the parent of the next.
 
         Raises:
-            ChainError: the node lacks a block of the range, or the chain changed while it was read.
+            ChainError: The endpoint lacks a block, or the chain reorganised during the read.
         """
         return _parse_linked_blocks(
             header for batch in self._batches(first_block, last_block) for header in batch
         )
 
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
-        """All events of the deployment's contracts in a range of blocks, in their order.
+        """Return all events of the deployment's contracts in an inclusive block range, in order.
 
         Raises:
-            ChainError: the node lacks a block of the range, or the chain changed while it was read.
+            ChainError: The endpoint lacks a block, or the chain reorganised during the read.
         """
         return [
             event for batch in self._batches(first_block, last_block) for event in self._read_events(batch)
         ]
 
     def is_due(self, task: int) -> bool:
-        """Whether ``advance`` would move the task's open round in the next block."""
+        """Return whether ``advance`` would end the current phase of the task's round in the next block."""
         with parsing_response():
             return self._pending.read(bool, "Rounds", "isDue", task)
 
     def seats(self, task: int) -> tuple[str, ...]:
-        """Whom a request for the task's next round would seat in the next block."""
+        """Return the nodes that would take part if the task's next round were requested in the next block."""
         with parsing_response():
             return self._pending.read(tuple[str, ...], "Lens", "seatsOf", task)
 
@@ -76,7 +76,8 @@ class RpcChainReader:
     def _indexed(self, log: dict[str, Any]) -> IndexedEvent | None:
         event = self._decoder.decode(log)
         if event is None or isinstance(event, RelaySkipped):
-            # Anybody can cause those without end, and none changes anything. Of its own the lane reads them.
+            # Anyone can emit any number of skips, and they change no state. The lane reads the hub's own from
+            # its receipts.
             return None
         return IndexedEvent(
             event=event,
@@ -98,7 +99,7 @@ def _parse_block(header: dict[str, Any]) -> Block:
 
 
 def _parse_linked_blocks(headers: Iterable[dict[str, Any]]) -> list[Block]:
-    """The blocks of these headers. Raises ChainError: one is not the parent of the next."""
+    """Parse headers, and raise ``ChainError`` unless each block is the parent of the next."""
     blocks = [_parse_block(header) for header in headers]
     for below, above in pairwise(blocks):
         if above.parent_hash != below.hash:

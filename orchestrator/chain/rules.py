@@ -1,7 +1,7 @@
-"""Who signed: an account's key (ECDSA), or else the account's contract (ERC-1271), as the chain takes it.
+"""Signature checks that match the contracts': the account's key (ECDSA), or its contract wallet (ERC-1271).
 
-The first can be seen in the bytes. The second only the chain knows: what the key did not sign is doubted, and
-whoever may ask the chain asks, and comes back with the claim that the contract accepted.
+An ECDSA signature is checked locally. Only the chain can check a wallet's, so ``require_signed`` raises
+``UnprovenSignatureError``; the caller queries the chain and tries again with the accepted claim.
 """
 
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ from orchestrator.common.errors import BadSignatureError
 
 @dataclass(frozen=True)
 class SignatureClaim:
-    """That an account signed a digest."""
+    """The claim that an account signed a digest."""
 
     account: str
     digest: str
@@ -23,7 +23,7 @@ class SignatureClaim:
 
 
 class UnprovenSignatureError(BadSignatureError):
-    """The signature is not by the account's key; the account may be a contract that accepts it."""
+    """The account's key did not make the signature, but the account may be a wallet that accepts ``claim``."""
 
     def __init__(self, message: str, claim: SignatureClaim) -> None:
         super().__init__(message)
@@ -34,10 +34,10 @@ class SignedMessage(Protocol):
     """EIP-712 typed data."""
 
     def require_signer(self, domain: Domain, signature: str, signer: str) -> None:
-        """Raises InvalidMessageError unless the signer's key made the signature."""
+        """Raise an error unless the key of ``signer`` made ``signature`` for this EIP-712 ``domain``."""
 
     def digest(self, domain: Domain) -> bytes:
-        """What is signed."""
+        """Return the EIP-712 digest that is signed."""
 
 
 def require_signed(
@@ -49,13 +49,18 @@ def require_signed(
     accepted: SignatureClaim | None,
     refusal: str,
 ) -> None:
-    """Refuse a message that ``account`` has not signed.
+    """Check that ``account`` signed a message, with its key or through its contract wallet.
 
-    ``accepted`` is what its contract accepted, if it was asked.
+    Args:
+        message: The signed message.
+        domain: The EIP-712 domain.
+        signature: The signature as a hex string.
+        account: The expected signer's address.
+        accepted: A claim that the chain has already confirmed, if any.
+        refusal: The start of the error message.
 
     Raises:
-        UnprovenSignatureError: the key did not sign it, nor did a contract as far as is known; the text is
-            ``refusal`` and what is wrong with the signature.
+        UnprovenSignatureError: The key did not sign it, and ``accepted`` does not cover it.
     """
     try:
         message.require_signer(domain, signature, account)
@@ -66,11 +71,11 @@ def require_signed(
 
 
 class ContractSigners(Protocol):
-    """Accounts with code, which say themselves what they have signed (ERC-1271)."""
+    """Checks the signatures of contract wallets (ERC-1271) on the chain."""
 
     def have_signed(self, claim: SignatureClaim) -> bool:
-        """Whether the chain would take the signature as the account's now: by its key, or its contract.
+        """Return whether the contracts would accept the signature now, from the account's key or wallet.
 
         Raises:
-            ChainError: the chain does not answer.
+            ChainError: The chain is unreachable.
         """

@@ -1,8 +1,8 @@
-"""Asks contracts what they have signed (ERC-1271), where a signature is not by an account's key.
+"""Checks contract wallet signatures (ERC-1271) on the chain, with rate and concurrency limits.
 
-The question costs a call to the chain, so it comes last, outside of any unit, and is bounded: by the minute
-for whoever asks, and at a time for all together. Strangers have bounds of their own; whose signature a
-contract has accepted before, from the same address, is no stranger any more.
+The check costs an RPC call, so it runs last and outside any database transaction. Unauthenticated clients
+have separate limits. Once a wallet has accepted a client's signature, that client's IP address counts as
+authenticated for that account.
 """
 
 from collections import OrderedDict
@@ -18,7 +18,7 @@ from orchestrator.web.access.audit_context import get_quota_account
 from orchestrator.web.access.throttle import Throttle
 
 MAX_CONCURRENT_CHECKS = 4
-"""Questions that wait for the chain, and as many of strangers; a slow endpoint must not hold all threads."""
+"""Per class of client, authenticated or not, so that a slow endpoint cannot block all threads."""
 _MAX_TRUSTED = 10_000
 
 Result = TypeVar("Result")
@@ -26,7 +26,12 @@ Result = TypeVar("Result")
 
 @dataclass(frozen=True)
 class SignatureService:
-    """``contracts`` None: this hub cannot ask them, and takes signatures by keys only."""
+    """Falls back to an on-chain check for signatures that the account's key did not make.
+
+    Attributes:
+        contracts: The on-chain checker, or None to accept only ECDSA signatures.
+        throttle: The rate limits.
+    """
 
     contracts: ContractSigners | None
     throttle: Throttle
@@ -37,11 +42,12 @@ class SignatureService:
     _trusted: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
     def run_verified(self, attempt: Callable[[SignatureClaim | None], Result]) -> Result:
-        """What ``attempt`` gives; when it doubts a signature that a contract accepts, then given that claim.
+        """Run ``attempt(None)``; if it needs a wallet's confirmation, get that and run it again with the claim.
 
         Raises:
-            BadSignature: the account's contract, if it is one, does not accept the signature.
-            TooManyRequests, Unavailable: it cannot be asked now.
+            BadSignatureError: The account is not a wallet that accepts the signature.
+            TooManyRequestsError: The client's rate limit is exceeded.
+            UnavailableError: The chain is unreachable, or too many checks are running.
         """
         try:
             return attempt(None)
@@ -56,10 +62,11 @@ class SignatureService:
         return attempt(accepted)
 
     def is_valid(self, claim: SignatureClaim) -> bool:
-        """Whether the chain would take it; False where the chain is not asked.
+        """Return whether the chain accepts the signature. Always False if ``contracts`` is None.
 
         Raises:
-            TooManyRequests, Unavailable: it cannot be asked now.
+            TooManyRequestsError: The client's rate limit is exceeded.
+            UnavailableError: The chain is unreachable, or too many checks are running.
         """
         if self.contracts is None:
             return False

@@ -1,6 +1,6 @@
-"""Asks the chain whether an account has signed: by the lens, whose code for it is that of the contracts.
+"""Checks signatures on the chain with ``Lens.isSignedBy``, which runs the same code as the other contracts.
 
-The HTTP client loads with the first question: an API whose nodes sign by keys never asks one.
+web3 and the HTTP client are imported on first use: a hub whose nodes all sign with keys never needs them.
 """
 
 from collections.abc import Sequence
@@ -16,20 +16,20 @@ if TYPE_CHECKING:
     from collegium.chain.bindings import ContractReader
 
 _TIMEOUT_S = 5.0
-"""Somebody waits for the answer."""
+"""Short, because an API request is waiting for the result."""
 _CALL_GAS = 400_000
-"""What the lens needs for a signer that uses all that it is given, and a signature of a kilobyte."""
+"""Enough for a wallet that uses all the gas it is given, and a signature of one kilobyte."""
 
 
 class RpcContractSigners:
-    """The ``ContractSigners`` port over JSON-RPC; opening it does no network I/O."""
+    """JSON-RPC implementation of ``ContractSigners``. Creating it does no network I/O."""
 
     def __init__(self, rpc_urls: Sequence[str], deployment: Deployment) -> None:
         self._rpc_urls = rpc_urls
         self._deployment = deployment
 
     def have_signed(self, claim: SignatureClaim) -> bool:
-        """Whether the contracts would take the signature as the account's now."""
+        """Return whether the contracts would accept the signature as the account's now."""
         with parsing_response():
             return self._reader.read(bool, "Lens", "isSignedBy", *astuple(claim), gas=_CALL_GAS)
 
