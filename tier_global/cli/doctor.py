@@ -33,7 +33,7 @@ from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, build_inner_process, build_signer, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.supernode.supervisor import is_running, require_free
+from tier_global.supernode.supervisor import is_running, require_free_port
 
 _TIMEOUT_S = 20.0
 _MAX_ADAPTERS_PER_ROUND = 40
@@ -106,7 +106,7 @@ def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
     """None where nothing runs, and nothing is in its way."""
     try:
         if not is_running(config):
-            require_free(config)
+            require_free_port(config)
             return None
         build_signer(config, deployment, _TIMEOUT_S).address()
     except (SetupError, NodeRefusalError) as error:

@@ -18,7 +18,12 @@ from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.factory import open_node_database, read_deployment
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
-from tier_global.supernode.supervisor import keep_up, require_free, running_alone, supernode_commands
+from tier_global.supernode.supervisor import (
+    require_free_port,
+    single_instance_lock,
+    supernode_commands,
+    supervise_node,
+)
 
 _SERVER = "the network's server"
 
@@ -39,7 +44,7 @@ def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None
         # Only root can start both users' processes; each of the two becomes its folder's owner.
         if others:
             commands["the node"] = [*_node_command("start", file), *others]
-        return keep_up(commands, os.environ)
+        return supervise_node(commands, os.environ)
     config = open_settings(file)
     if parent is not None:
         # Not before: the kernel forgets it when a process becomes another user's.
@@ -60,8 +65,8 @@ def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None
             raise SetupError(
                 f"{config.file} has no signer_socket or no server_kit: there is nothing to start"
             )
-        return keep_up(commands, os.environ)
-    with running_alone(config):
+        return supervise_node(commands, os.environ)
+    with single_instance_lock(config):
         return _run_with_supernode(config, commands)
 
 
@@ -70,7 +75,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
     require_node_sandbox()
     if config.flower_key_file is not None:
         public_flower_key(config.flower_key_file)
-    require_free(config)
+    require_free_port(config)
     open_node_database(config).close()
     scratch_folder = make_scratch_folder(config)
     environment = os.environ | {
@@ -81,7 +86,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
         "FLWR_DISABLE_UPDATE_CHECK": "1",
     }
     try:
-        return keep_up(commands | supernode_commands(config), environment)
+        return supervise_node(commands | supernode_commands(config), environment)
     finally:
         shutil.rmtree(scratch_folder, ignore_errors=True)
 

@@ -31,10 +31,10 @@ _RESTART_POLICY = RestartPolicy(
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"
 _DAEMON = "flower-supernode"
-_ANSWERS = "the process that answers messages"
+_MESSAGE_HANDLER = "the process that answers messages"
 
 
-def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> int:
+def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> int:
     """Run a node's processes until a stop signal, restarting any that exits.
 
     Args:
@@ -50,7 +50,7 @@ def keep_up(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str
             command,
             environment,
             stop_grace_s=_STOP_GRACE_S,
-            also_restart=[_DAEMON] if name == _ANSWERS else [],
+            also_restart=[_DAEMON] if name == _MESSAGE_HANDLER else [],
         )
         for name, command in commands.items()
     ]
@@ -72,7 +72,7 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
             *("--host", _HOST, "--port", str(port)),
             *("--isolation", "process", "--superexec-auth-secret-file", str(secret_file)),
         ],
-        _ANSWERS: [
+        _MESSAGE_HANDLER: [
             *(*module, "tier_global.supernode.message_process", "--parent", str(os.getpid())),
             *("--runtime-api", f"{_HOST}:{port}", "--secret-file", str(secret_file)),
         ],
@@ -80,7 +80,7 @@ def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
 
 
 @contextmanager
-def running_alone(config: NodeConfig) -> Iterator[None]:
+def single_instance_lock(config: NodeConfig) -> Iterator[None]:
     """Hold the lock that prevents a second instance of the node. It is released if the process dies.
 
     Raises:
@@ -96,13 +96,13 @@ def running_alone(config: NodeConfig) -> Iterator[None]:
 def is_running(config: NodeConfig) -> bool:
     """Return whether the node's supervisor is running; the SuperNode itself may be between restarts."""
     try:
-        with running_alone(config):
+        with single_instance_lock(config):
             return False
     except SetupError:
         return True
 
 
-def require_free(config: NodeConfig) -> None:
+def require_free_port(config: NodeConfig) -> None:
     """Raise SetupError if the SuperNode's port is already in use."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -153,11 +153,11 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
     "attest": lambda hub: hub.attest(
         Attestation(**HEADER, aggregate_digest=DIGEST, score_micronats=5), SIGNATURE
     ),
-    "approve_task": lambda hub: hub.hand_in(
+    "approve_task": lambda hub: hub.submit(
         Approval(**NONCE, task=1, terms_digest=DIGEST, policy_digest=DIGEST), SIGNATURE
     ),
-    "revoke_task": lambda hub: hub.hand_in(Revocation(**NONCE, task=1), SIGNATURE),
-    "rotate_signer": lambda hub: hub.hand_in(Rotation(**NONCE, signer=NODE), SIGNATURE),
+    "revoke_task": lambda hub: hub.submit(Revocation(**NONCE, task=1), SIGNATURE),
+    "rotate_signer": lambda hub: hub.submit(Rotation(**NONCE, signer=NODE), SIGNATURE),
 }
 
 

@@ -168,7 +168,7 @@ def test_only_a_whole_letter_of_the_hub_can_be_received(store: HardenedObjectSto
 
 
 def test_the_log_repeats_little_of_what_others_send() -> None:
-    words, line = LogRateLimitFilter(), "[Fleet.GetRun] Requesting `Run`"
+    log_filter, line = LogRateLimitFilter(), "[Fleet.GetRun] Requesting `Run`"
 
     def entry(message: str, place: int = 1) -> logging.LogRecord:
         made = logging.LogRecord("flwr", logging.ERROR, __file__, place, message, (), None)
@@ -176,12 +176,12 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
         return made
 
     long = entry("hash " + "\n" * 100_000, place=3)
-    assert words.filter(long)
+    assert log_filter.filter(long)
     assert len(long.getMessage()) < 1_100
     assert long.getMessage().isprintable()
-    written = [words.filter(entry(line)) for _ in range(MAX_LOGS_PER_MINUTE + 9)]
+    written = [log_filter.filter(entry(line)) for _ in range(MAX_LOGS_PER_MINUTE + 9)]
     assert sum(written) == MAX_LOGS_PER_MINUTE
-    assert words.filter(entry("a run began", place=2))
+    assert log_filter.filter(entry("a run began", place=2))
 
 
 def test_it_listens_on_the_loopback_interface_only(monkeypatch: pytest.MonkeyPatch) -> None:
