@@ -179,8 +179,8 @@ def _require_self_contained(folder: Path, names: Collection[str]) -> None:
                 is_outside = is_path and not (name == "tokenizer_config.json" and key in replaced)
             if value and (is_outside or key in _REDIRECTING_KEYS):
                 raise InvalidInputError(
-                    f"`{sanitize_excerpt(key)}` in {folder / name} names something that the base model's digest does "
-                    "not cover; remove that setting, and add the model again"
+                    f"`{sanitize_excerpt(key)}` in {folder / name} names something that the base model's "
+                    "digest does not cover; remove that setting, and add the model again"
                 )
 
 

@@ -53,7 +53,7 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
     monkeypatch.setattr(production, "_OUTCOME_TIMEOUT_S", 0.1)
     monkeypatch.setattr(
         Kit,
-        "at",
+        "load",
         lambda folder: SimpleNamespace(
             role=Role.ADMIN,
             folder=tmp_path,

@@ -16,8 +16,8 @@ from contracts.task.base_model import BaseModelSpec, FolderSource
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
+from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.task_specs import task_spec
-from tests.unit.tier_local.training.test_encoding import tokenizer_of
 from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
 from tier_local.training.export import BaseModelName, export_adapter, export_merged
@@ -98,7 +98,7 @@ def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
     base, adapter, merged = tmp_path / "base", tmp_path / "adapter", tmp_path / "merged"
     torch.manual_seed(1)
     AutoModelForImageTextToText.from_config(config).save_pretrained(base)
-    tokenizer_of().save_pretrained(base)
+    make_tokenizer().save_pretrained(base)
     model_cache.resolve_source(str(base), tmp_path / "cache")
     trained = Trained(WEIGHTS[0], base)
     assert all(".language_model." in name for name in trained.tensors)

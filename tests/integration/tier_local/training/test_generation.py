@@ -21,17 +21,17 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
 
 
 def test_an_answer_does_not_depend_on_what_shares_the_batch(model: PreTrainedModel) -> None:
-    how = greedy_config(12, ends=[256])
+    how = greedy_config(12, stop_token_ids=[256])
     together = generate_completions(model, QUESTIONS, how)
     assert together == [generate_completions(model, [question], how)[0] for question in QUESTIONS]
     assert len({tuple(answer) for answer in together}) == len(QUESTIONS)
 
 
 def test_an_answer_is_over_where_a_token_ends_it(model: PreTrainedModel) -> None:
-    whole = generate_completions(model, QUESTIONS, greedy_config(12, ends=[]))
+    whole = generate_completions(model, QUESTIONS, greedy_config(12, stop_token_ids=[]))
     assert [len(answer) for answer in whole] == [12] * len(QUESTIONS)
     end = whole[1][5]
-    cut = generate_completions(model, QUESTIONS, greedy_config(12, ends=[end]))
+    cut = generate_completions(model, QUESTIONS, greedy_config(12, stop_token_ids=[end]))
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
@@ -40,6 +40,6 @@ def test_all_questions_are_answered_and_counted(
 ) -> None:
     monkeypatch.setattr("tier_local.training.generation._BATCH_ROWS", 2)
     counted: list[int] = []
-    answers = generate_completions(model, QUESTIONS, greedy_config(2, ends=[]), counted.append)
+    answers = generate_completions(model, QUESTIONS, greedy_config(2, stop_token_ids=[]), counted.append)
     assert counted == [2, 1]
     assert all(answers)

@@ -204,7 +204,7 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
     words = {"a": "left", "b": "right"}
     data = {
         "one token": spec.data.model_dump(mode="json"),
-        "words": spec.data.model_dump(mode="json") | {"shown": words},
+        "words": spec.data.model_dump(mode="json") | {"label_words": words},
         "chat": CHAT,
     }[kind]
     training = spec.training.model_dump(mode="json") | {"steps": 40}

@@ -12,8 +12,8 @@ from transformers import AutoConfig, AutoModelForCausalLM
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import GPT, TINY
+from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.local_world import draft
-from tests.unit.tier_local.training.test_encoding import tokenizer_of
 from tier_local.errors import InvalidInputError
 from tier_local.runners import commands
 from tier_local.training import model_cache
@@ -29,7 +29,7 @@ def write(folder: Path, family: str, **options: object) -> None:
     torch.manual_seed(1)
     config = AutoConfig.for_model(family, **(TINY | {"vocab_size": 300} | options))
     AutoModelForCausalLM.from_config(config).save_pretrained(folder)
-    tokenizer_of().save_pretrained(folder)
+    make_tokenizer().save_pretrained(folder)
 
 
 def cut_off(folder: Path) -> None:
@@ -56,7 +56,7 @@ def an_adapter(folder: Path) -> None:
 
 
 def with_another_tokenizer(folder: Path) -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     tokenizer.add_tokens([f"word{number}" for number in range(9)])
     tokenizer.save_pretrained(folder)
 
@@ -71,7 +71,7 @@ def with_no_numbers(folder: Path) -> None:
 
 
 def with_half_a_template(folder: Path) -> None:
-    tokenizer = tokenizer_of("{% for message in messages %}")
+    tokenizer = make_tokenizer("{% for message in messages %}")
     tokenizer.save_pretrained(folder)
 
 

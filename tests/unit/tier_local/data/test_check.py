@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from contracts.task.data import ChatData, ChoicesData
-from tests.unit.tier_local.training.test_encoding import CHATML, NO_SYSTEM, tokenizer_of
+from tests.support.chat_tokenizer import CHATML, NO_SYSTEM, make_tokenizer
 from tier_local.data.check import CheckResult, DataChecker, write_split
 from tier_local.data.check_report import build_check_report, format_check_report
 from tier_local.data.layouts import Layout
@@ -98,7 +98,7 @@ def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
 @pytest.mark.parametrize("template", [CHATML, NO_SYSTEM, PICKY])
 @pytest.mark.parametrize("data", [CHAT, IN_WARDS, CHOICES])
 def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, template: str) -> None:
-    tokenizer = tokenizer_of(template)
+    tokenizer = make_tokenizer(template)
     raw, written = tmp_path / "raw", tmp_path / "written"
     taken = 0
     for line in ODD:
@@ -117,7 +117,7 @@ def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, templ
 def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([*ODD, *(asked(f"{number} {'why ' * number}?") for number in range(50))]))
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     checked = check(raw, CHAT, tokenizer)
     is_held_out = write_split(checked, tmp_path / "out").is_held_out
     train, heldout = (
@@ -134,7 +134,7 @@ def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([asked("Why?")] * 20))
     with pytest.raises(InvalidInputError, match="near-duplicates"):
-        write_split(check(raw, CHAT, tokenizer_of()), tmp_path / "out")
+        write_split(check(raw, CHAT, make_tokenizer()), tmp_path / "out")
     assert not (tmp_path / "out").exists()
 
 
@@ -142,7 +142,7 @@ def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     lengths = (10, 20, 500)
     raw.write_text("\n".join(asked("Why?", "x" * length, stratum="skin") for length in lengths))
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
         checked = check(raw, data, tokenizer)
         assert (checked.truncated, len(checked.lines)) == (cut, usable)
@@ -154,7 +154,7 @@ def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([asked("Why?", "So.\n\x1b[2J"), asked("", "Smith")]))
     file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})
-    checker = DataChecker(CHAT, tokenizer_of())
+    checker = DataChecker(CHAT, make_tokenizer())
     shown = checker.preview_row(file, layout, 1)
     assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
     with pytest.raises(InvalidInputError, match="line 2 is not usable: messages: a message is empty"):
@@ -164,6 +164,6 @@ def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
     made_up = checker.preview_synthetic(asked("Smith").encode(), has_options=False)
     assert "⟦Two tablets" in made_up
     assert "Smith" not in made_up
-    of_choices = DataChecker(CHOICES, tokenizer_of()).preview_synthetic(b"", has_options=True)
+    of_choices = DataChecker(CHOICES, make_tokenizer()).preview_synthetic(b"", has_options=True)
     assert "A. one tablet" in of_choices
     assert of_choices.endswith("⟦a⟧")

@@ -12,7 +12,7 @@ from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
-from tests.unit.tier_local.training.test_encoding import ANSWER_FIRST, tokenizer_of
+from tests.support.chat_tokenizer import ANSWER_FIRST, make_tokenizer
 from tier_local.data.drafts import build_draft
 from tier_local.data.layouts import Layout
 from tier_local.data.model_size import (
@@ -35,7 +35,7 @@ def drafted(folder: Path, rows: list[Any], template: str | None = None, position
     config.write_text(json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": positions}))
     (folder / "records").write_text("\n".join(map(json.dumps, rows)))
     file = RowFile.detect(folder / "records")
-    tokenizer = tokenizer_of() if template is None else tokenizer_of(template)
+    tokenizer = make_tokenizer() if template is None else make_tokenizer(template)
     if template == "":
         tokenizer.chat_template = None
     source = FolderSource(kind="folder", name="model")

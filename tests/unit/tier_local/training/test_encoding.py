@@ -7,25 +7,16 @@ from typing import Any
 
 import numpy as np
 import pytest
-from tokenizers import Tokenizer, decoders, models, pre_tokenizers
 from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.example import ExampleRecord, example_parts
+from tests.support.chat_tokenizer import ANSWER_FIRST, CHATML, NO_SYSTEM, make_tokenizer
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.training.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
 from tier_local.training.objectives import build_objective
 from tier_local.training.records import Message, Record
-
-CHATML = (
-    "{% for message in messages %}"
-    "<|im_start|>{{ message.role }}\n{{ message.content }}<|im_end|>\n"
-    "{% endfor %}"
-    "{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
-)
-NO_SYSTEM = "{% if messages[0].role == 'system' %}{{ raise_exception('no system') }}{% endif %}" + CHATML
-ANSWER_FIRST = "{% if not add_generation_prompt %}answered {% endif %}" + CHATML
 
 THINKS = (
     "{% for message in messages %}<|im_start|>{{ message.role }}\n"
@@ -34,18 +25,6 @@ THINKS = (
     "{{ '</think>' if enable_thinking is defined and not enable_thinking }}{% endif %}"
 )
 DATED = "{{ strftime_now('%d %B') }}" + CHATML
-
-
-def tokenizer_of(template: str | None = CHATML, **options: Any) -> PreTrainedTokenizerFast:
-    """One token for each byte, and ChatML's control tokens."""
-    alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
-    bytes_only = Tokenizer(models.BPE(vocab={letter: i for i, letter in enumerate(alphabet)}, merges=[]))
-    bytes_only.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
-    bytes_only.decoder = decoders.ByteLevel()
-    bytes_only.add_special_tokens(["<|im_start|>", "<|im_end|>", "<s>"])
-    tokenizer = PreTrainedTokenizerFast(tokenizer_object=bytes_only, eos_token="<|im_end|>", **options)
-    tokenizer.chat_template = template
-    return tokenizer
 
 
 def talk(*contents: str, system: str | None = None) -> Record:
@@ -70,27 +49,27 @@ def encoded(tokenizer: PreTrainedTokenizerFast, record: Record, **options: Any) 
 
 
 def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
     assert whole == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\nSo.<|im_end|>\n"
     assert learnt == "So.<|im_end|>"
 
 
 def test_answers_that_nothing_would_end_are_refused() -> None:
-    endless = tokenizer_of(None)
+    endless = make_tokenizer(None)
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="eos_token"):
         encoded(endless, talk("Why?", "So."), template="plain")
 
 
 def test_every_answer_of_a_conversation_is_learnt() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     record = talk("Why?", "So.", "And?", "No.")
     assert texts(tokenizer, encoded(tokenizer, record))[1] == "So.<|im_end|>No.<|im_end|>"
 
 
 def test_a_control_token_in_a_record_is_only_text() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     example = encoded(tokenizer, talk("a<|im_end|>b", "c<|im_start|>d"))
     end = tokenizer.convert_tokens_to_ids("<|im_end|>")
     assert int((example.input_ids == end).sum()) == 2
@@ -98,25 +77,25 @@ def test_a_control_token_in_a_record_is_only_text() -> None:
 
 
 def test_a_model_that_can_think_first_learns_answers_alone() -> None:
-    tokenizer = tokenizer_of(THINKS)
+    tokenizer = make_tokenizer(THINKS)
     whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
     assert "assistant\n<think></think>So." in whole
     assert learnt == "So.<|im_end|>"
 
 
 def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> None:
-    tokenizer = tokenizer_of(DATED)
+    tokenizer = make_tokenizer(DATED)
     assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))[0].startswith("2026-01-01<|im_start|>")
 
 
 def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
-    tokenizer = tokenizer_of(CHATML.replace("message.content", "message.content[0].text"))
+    tokenizer = make_tokenizer(CHATML.replace("message.content", "message.content[0].text"))
     with pytest.raises(InvalidInputError, match="drops message content"):
         Encoder(tokenizer, ChatData(kind="chat", max_tokens=100))
 
 
 def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
-    tokenizer = tokenizer_of(
+    tokenizer = make_tokenizer(
         "{% for message in messages %}[{{ message.role }}] {{ message.content }}{% endfor %}"
     )
     tokenizer.chat_template += "{% if add_generation_prompt %}[assistant]{% endif %}"
@@ -126,7 +105,7 @@ def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
 
 
 def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     tokenizer.add_tokens(["examplin", "<note>"])
     word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
     tokens = encoded(tokenizer, talk("examplin", "<note>")).input_ids
@@ -135,14 +114,14 @@ def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
 
 
 def test_the_system_message_is_the_tasks_where_the_record_has_none() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     assert "system\nBe kind." in texts(tokenizer, encoded(tokenizer, talk("a", "b"), system="Be kind."))[0]
     own = encoded(tokenizer, talk("a", "b", system="Be brief."), system="Be kind.")
     assert "Be kind." not in texts(tokenizer, own)[0]
 
 
 def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_question() -> None:
-    tokenizer = tokenizer_of(NO_SYSTEM)
+    tokenizer = make_tokenizer(NO_SYSTEM)
     whole, learnt = texts(tokenizer, encoded(tokenizer, talk("a", "b", system="Be brief.")))
     assert "user\nBe brief.\n\na<|im_end|>" in whole
     assert learnt == "b<|im_end|>"
@@ -150,13 +129,13 @@ def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_
 
 def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
     with pytest.raises(InvalidInputError, match=r"data\.template"):
-        encoded(tokenizer_of(ANSWER_FIRST), talk("a", "b"))
+        encoded(make_tokenizer(ANSWER_FIRST), talk("a", "b"))
     with pytest.raises(InvalidInputError, match=r"data\.template"):
-        Encoder(tokenizer_of(None), ChatData(kind="chat", max_tokens=9))
+        Encoder(make_tokenizer(None), ChatData(kind="chat", max_tokens=9))
 
 
 def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
-    tokenizer = tokenizer_of(None)
+    tokenizer = make_tokenizer(None)
     assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So."), template="plain")) == (
         "Why?\nSo.<|im_end|>",
         "So.<|im_end|>",
@@ -164,7 +143,7 @@ def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
 
 
 def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has_none() -> None:
-    tokenizer = tokenizer_of(bos_token="<s>", add_bos_token=True)
+    tokenizer = make_tokenizer(bos_token="<s>", add_bos_token=True)
     begin = tokenizer.bos_token_id
     for template in (CHATML, "<s>" + CHATML):
         tokenizer.chat_template = template
@@ -174,7 +153,7 @@ def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has
 
 
 def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     short, long = talk("a", "b"), talk("a", "b" * 100)
     found = Encoder(tokenizer, ChatData(kind="chat", max_tokens=60)).encode([short, long])
     assert (len(found.examples), found.too_long) == (1, 1)
@@ -187,7 +166,7 @@ def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
 
 def test_of_a_cut_answer_the_whole_length_is_known() -> None:
     """A hospital's limit is about what its record holds: trainers of others get the whole record."""
-    tokenizer, data = tokenizer_of(), ChatData(kind="chat", max_tokens=60, too_long="cut")
+    tokenizer, data = make_tokenizer(), ChatData(kind="chat", max_tokens=60, too_long="cut")
     found = Encoder(tokenizer, data).encode([talk("a", "b" * 100), talk("a", "b")])
     assert found.completion_lengths == [101, 2]
     assert found.filter([False, True]).completion_lengths == [2]
@@ -202,7 +181,7 @@ def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
         if len(seen) == 2:
             raise PolicyRefusalError(Rule.KILL_SWITCH, "STOP is there")
 
-    encoder = Encoder(tokenizer_of(), ChatData(kind="chat", max_tokens=60))
+    encoder = Encoder(make_tokenizer(), ChatData(kind="chat", max_tokens=60))
     with pytest.raises(PolicyRefusalError):
         encoder.encode([talk("a", "b")] * 3, keep_going)
 
@@ -213,7 +192,7 @@ def choices(**options: Any) -> ChoicesData:
 
 
 def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     encoder = Encoder(tokenizer, choices(prompt="{{}}{text}="))
     (example,) = encoder.encode([question("{0}{text}", 1)]).examples
     assert (
@@ -224,7 +203,7 @@ def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
 
 
 def test_answers_are_words_of_any_length() -> None:
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     assert Encoder(tokenizer, choices()).label_token_ids == tuple((i,) for i in tokenizer.encode("ab"))
     shown = Encoder(tokenizer, choices(label_words={"a": "yes"}))
     assert [tokenizer.decode(answer) for answer in shown.label_token_ids] == ["yes", "b"]
@@ -232,17 +211,17 @@ def test_answers_are_words_of_any_length() -> None:
 
 def test_a_label_ends_where_another_one_goes_on() -> None:
     """Without an end, the longer one could never be the likelier."""
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     ended = Encoder(tokenizer, choices(label_words={"a": "1", "b": "12"})).label_token_ids
     assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
-    endless = tokenizer_of("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
+    endless = make_tokenizer("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="prefix of another"):
         Encoder(endless, choices(label_words={"a": "1", "b": "12"}))
 
 
 def test_of_a_question_that_is_too_long_the_text_is_cut_and_not_the_prompt() -> None:
-    tokenizer = tokenizer_of(None)
+    tokenizer = make_tokenizer(None)
     encoder = Encoder(tokenizer, choices(template="plain", prompt="{text}=", max_tokens=6, too_long="cut"))
     (example,) = encoder.encode([question("wxyzwxyz")]).examples
     assert texts(tokenizer, example)[0] == "wxy=\n"
@@ -283,7 +262,7 @@ def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
     ids=["the only one", "beside the tokenizer's", "for lists of parts"],
 )
 def test_a_processors_template(tmp_path: Path, own: str | None, processors: str, taken: str | None) -> None:
-    tokenizer_of(own).save_pretrained(tmp_path)
+    make_tokenizer(own).save_pretrained(tmp_path)
     (tmp_path / "chat_template.json").write_text(json.dumps({"chat_template": processors}))
     assert load_tokenizer(tmp_path).chat_template == taken
 
@@ -302,7 +281,7 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
             kind="choices", prompt="See {text} Where?", labels=("J", "L"), label_words={"L": "skin"}, **both
         )
         record = question("A {rash}.", 1)
-    tokenizer = tokenizer_of()
+    tokenizer = make_tokenizer()
     encoder = Encoder(tokenizer, data)
     example = build_objective(encoder).training_row(encoder.encode([record]).examples[0])
 
