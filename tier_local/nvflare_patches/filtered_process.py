@@ -4,7 +4,7 @@ Replaces: running NVFlare's `server_train` or `client_train` module directly. It
 
 Why: the patches must be applied before NVFlare creates its first cell.
 
-Tests: `tests/integration/tier_local/test_federation.py`.
+Tests: `tests/integration/tier_local/runners/test_production.py`.
 """
 
 import argparse

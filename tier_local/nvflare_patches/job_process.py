@@ -7,7 +7,7 @@ three-second sleep at exit, and a site imports torch while it connects. On the s
 torch and collects garbage more often, to keep memory small.
 
 Tests: `tests/unit/tier_local/nvflare_patches/test_server_memory.py` and
-`tests/integration/tier_local/test_federation.py`.
+`tests/integration/tier_local/runners/test_production.py`.
 """
 
 import argparse

@@ -8,7 +8,7 @@ required site or server was restarted runs forever. Here such a job fails prompt
 resubmitted.
 
 Tests: `tests/unit/tier_local/nvflare_patches/test_scheduler.py` and
-`tests/integration/tier_local/test_federation.py`.
+`tests/integration/tier_local/runners/test_production.py`.
 """
 
 import contextlib

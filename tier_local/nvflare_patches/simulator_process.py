@@ -5,7 +5,7 @@ Replaces: the `subprocess` module inside NVFlare's `simulator_runner`.
 Why: NVFlare starts a new interpreter per site. Each would spend six CPU seconds importing torch, transformers
 and PEFT, which is a large part of a short round on one machine.
 
-Tests: `tests/integration/tier_local/test_job.py`.
+Tests: `tests/integration/tier_local/runners/test_simulator.py`.
 """
 
 import os
