@@ -38,7 +38,7 @@ SystemCallArchitectures=native
 # The last four are needed to enter the sandbox.
 SystemCallFilter=@system-service landlock_create_ruleset landlock_add_rule landlock_restrict_self seccomp
 SystemCallErrorNumber=EPERM
-# A firewall for it alone:
+# Optional firewall for this service:
 #IPAddressDeny=any
 #IPAddressAllow=localhost 192.0.2.10"""
 
@@ -72,7 +72,7 @@ def run_system_command(error_prefix: str, *command: str, user: Account | None = 
             check=False,
         )
     except FileNotFoundError:
-        raise SystemSetupError(f"{error_prefix}: this machine has no {command[0]}") from None
+        raise SystemSetupError(f"{error_prefix}: {command[0]} is not installed") from None
     if result.returncode != 0:
         raise SystemSetupError(f"{error_prefix}: {result.stderr.strip()}")
 
@@ -88,7 +88,7 @@ def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
     except KeyError:
         options = ("--system", "--user-group", "--shell", "/usr/sbin/nologin", "--home-dir", str(home))
         run_system_command(
-            f"the user {name} cannot be made, which only root may", "/usr/sbin/useradd", *options, name
+            f"cannot create the user {name} (this needs root)", "/usr/sbin/useradd", *options, name
         )
         return True
     return False
@@ -181,6 +181,6 @@ def _quote(word: str) -> str:
     # systemd ends a line at NUL too, and splits words at tabs: a service's user could add directives.
     if any(character < " " for character in escaped):
         raise SystemSetupError(
-            f"{word!r} has a control character, which no unit can hold: choose another path"
+            f"{word!r} contains a control character, which systemd units do not allow: choose another path"
         )
     return f'"{escaped}"' if " " in word or "'" in word else escaped

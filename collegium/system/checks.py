@@ -58,17 +58,17 @@ def format_checks(checks: Iterable[Check]) -> str:
 def check_sandbox() -> Check:
     """Check that the kernel supports the process sandbox."""
     try:
-        return (ok if require_sandbox_support() else note)("confinement", describe_sandbox_support()[1])
+        return (ok if require_sandbox_support() else note)("sandbox", describe_sandbox_support()[1])
     except SandboxError as error:
-        return failed("confinement", str(error))
+        return failed("sandbox", str(error))
 
 
 def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
     """Check that the disk of ``folder`` has ``MIN_FREE_BYTES`` plus ``extra_bytes`` free."""
     free_bytes, needed_bytes = shutil.disk_usage(folder).free, MIN_FREE_BYTES + extra_bytes
-    found = f"{free_bytes >> 20} MiB are free at {folder}"
+    found = f"{free_bytes >> 20} MiB free at {folder}"
     if free_bytes < needed_bytes:
-        return failed("disk", f"{found}, {needed_bytes >> 20} MiB are needed: make room")
+        return failed("disk", f"{found}, {needed_bytes >> 20} MiB needed: free up disk space")
     return ok("disk", found)
 
 
@@ -87,11 +87,11 @@ def check_certificate_validity(
     if now < not_before:
         return failed(
             name,
-            f"it begins at {not_before:%Y-%m-%d %H:%M} UTC, and here it is {now:%Y-%m-%d %H:%M} UTC: "
-            "set the clock of this machine, or of the one that made it",
+            f"not valid before {not_before:%Y-%m-%d %H:%M} UTC, but the local time is {now:%Y-%m-%d %H:%M} UTC: "
+            "correct the clock of this machine or of the issuer",
         )
     if now >= not_after:
-        return failed(name, f"it ended on {not_after:%Y-%m-%d}: {renewal_hint}")
+        return failed(name, f"expired on {not_after:%Y-%m-%d}: {renewal_hint}")
     days = (not_after - now).days
     found = f"valid until {not_after:%Y-%m-%d}, {days} days"
     return note(name, f"{found}: {renewal_hint}") if days < RENEWAL_WINDOW_DAYS else ok(name, found)

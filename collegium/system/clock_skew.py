@@ -19,5 +19,5 @@ def describe_clock_skew(other: str, ahead_s: float, own: str | None = None) -> s
     how = "ahead of" if ahead_s > 0 else "behind"
     return (
         f"the clock of {own or socket.gethostname()} is {abs(ahead_s):.0f} s {how} that of {other}; "
-        "set the wrong one by NTP (`timedatectl set-ntp true`)"
+        "synchronize the wrong one with NTP (`timedatectl set-ntp true`)"
     )

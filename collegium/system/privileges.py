@@ -49,9 +49,7 @@ class Account:
 
     @classmethod
     def lookup(cls, uid: int) -> "Account":
-        """Return the account with this uid. Without a passwd entry, its gid is the uid and it has no other
-        groups.
-        """
+        """Return the account with this uid; one without a passwd entry gets the uid as its only group."""
         try:
             entry = pwd.getpwuid(uid)
         except KeyError:  # in a container, or a folder from another machine
@@ -81,7 +79,7 @@ class _ResolvedPath:
         if self.owners and (self.is_redirected or not stat.S_ISDIR(status.st_mode)):
             first, second = (Account.lookup(uid).name for uid in (self.owners[-1][0], status.st_uid))
             raise UnsafePathError(
-                f"root does not use {self.path}: the user {first} controls the way to {entry}, which belongs "
+                f"root does not use {self.path}: the user {first} controls the path to {entry}, which belongs "
                 f"to {second}. Give all of it to one user with chown, or run the command as that user"
             )
         self.owners.append((status.st_uid, entry))
@@ -150,7 +148,7 @@ def resolve_folder(folder: Path) -> Path:
     """Resolve the path of a folder that may belong to a user, but whose location only root controls.
 
     Raises:
-        UnsafePathError: This process is root, and another user controls the way to the folder.
+        UnsafePathError: This process is root, and another user controls the path to the folder.
     """
     if os.geteuid() != 0:
         return folder.resolve()
@@ -279,7 +277,7 @@ def _require_installation(user: Account) -> None:
     for program in (os.path.realpath(sys.executable), os.__file__, __file__):
         if not os.access(program, os.R_OK):
             raise InstallationUnreadableError(
-                f"root works here as the user {user.name}, who cannot read {program}: "
+                f"root switches to the user {user.name}, who cannot read {program}: "
                 "install Python and Collegium where all users can, for example below /opt"
             )
 

@@ -145,20 +145,20 @@ def describe_sandbox_support() -> tuple[bool, str]:
     version = landlock_version()
     if not version:
         return False, (
-            "this kernel has no Landlock: nothing keeps a process from files of others; "
+            "this kernel has no Landlock: the sandbox cannot restrict file access; "
             "use Linux 5.13 or later with 'landlock' in its lsm= list"
         )
     missing = [
         what
         for since, what in (
-            (3, "to truncate files"),
+            (3, "file truncation"),
             (_NETWORK_SINCE, "TCP ports"),
             (_SCOPES_SINCE, "signals"),
         )
         if version < since
     ]
     not_covered = f"; this kernel does not restrict {', '.join(missing)}" if missing else ""
-    return True, f"processes are confined by Landlock {version}{not_covered}"
+    return True, f"processes are sandboxed with Landlock {version}{not_covered}"
 
 
 def require_sandbox_support() -> bool:
@@ -169,7 +169,7 @@ def require_sandbox_support() -> bool:
     """
     is_supported, message = describe_sandbox_support()
     if not is_supported and os.environ.get(NO_SANDBOX_VARIABLE) != "1":
-        raise SandboxError(f"{message}; or set {NO_SANDBOX_VARIABLE}=1 to run unconfined all the same")
+        raise SandboxError(f"{message}; or set {NO_SANDBOX_VARIABLE}=1 to run without it")
     return is_supported
 
 
@@ -298,7 +298,7 @@ def _drop_capabilities() -> None:
 def _install_seccomp_filters(*, unix_sockets: bool) -> None:
     """Deny the keyring syscalls and, unless allowed, Unix sockets other than connected pairs."""
     if platform.machine() not in _SYSTEM_CALLS:
-        raise SandboxError(f"Unix sockets and keyrings cannot be refused on {platform.machine()}")
+        raise SandboxError(f"Unix sockets and keyrings cannot be blocked on {platform.machine()}")
     architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
     for call in key_calls:
         _deny_syscall(architecture, call)
@@ -353,12 +353,16 @@ def _check_result(what: str, result: int) -> int:
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="collegium sandbox",
-        description="run a command that keeps only what is named of this machine",
+        description="Run a command with access to only the listed paths and ports.",
     )
     parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")
     parser.add_argument("--write", type=Path, action="append", default=[], metavar="PATH")
-    parser.add_argument("--connect", type=int, action="append", metavar="PORT", help="no other TCP port")
-    parser.add_argument("--no-network", action="store_true", help="no TCP port but those of --connect")
+    parser.add_argument(
+        "--connect", type=int, action="append", metavar="PORT", help="allow only this TCP port; repeatable"
+    )
+    parser.add_argument(
+        "--no-network", action="store_true", help="block all TCP ports except those of --connect"
+    )
     parser.add_argument("--unix-sockets", action="store_true")
     parser.add_argument("--gpus", action="store_true")
     parser.add_argument("--user", metavar="NAME")
@@ -383,7 +387,7 @@ def main() -> None:
         )
         os.execvp(arguments.command[0], arguments.command)
     except SandboxError as error:
-        sys.exit(f"cannot be confined: {error}")
+        sys.exit(f"cannot enter the sandbox: {error}")
     except OSError as error:
         sys.exit(f"{arguments.command[0]}: {error.strerror}")
 

@@ -56,8 +56,8 @@ def find_settings(machine: Machine, given: Path | None) -> Path:
     if found := next(filter(os.path.exists, candidates), None):
         return found
     raise InvalidSettingsError(
-        f"this machine has no {' and no '.join(map(str, candidates))}: run `collegium {machine} init`, "
-        f"or name the file in {CONFIG_VARIABLE}"
+        f"no settings file at {' or '.join(map(str, candidates))}: run `collegium {machine} init`, "
+        f"or give its path in {CONFIG_VARIABLE}"
     )
 
 
@@ -130,7 +130,7 @@ def require_known(name: str, names: Collection[str], where: str) -> None:
     """
     if name not in names:
         (nearest,) = get_close_matches(name.lower().removeprefix("collegium_"), names, n=1, cutoff=0)
-        raise InvalidSettingsError(f"{where}: there is no setting {name!r}; the nearest is {nearest}")
+        raise InvalidSettingsError(f"{where}: there is no setting {name!r}; did you mean {nearest}?")
 
 
 def resolve_paths(folder: Path, settings: _Model) -> _Model:
@@ -155,10 +155,10 @@ def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
 
 def render_reference(model: type[BaseModel]) -> str:
     """Render a model's settings as a Markdown table."""
-    rows = ["| setting | if it is left out | what it is |", "|---|---|---|"]
+    rows = ["| setting | default | description |", "|---|---|---|"]
     for name, field in _documented_fields(model):
         if field.is_required():
-            default = "an error"
+            default = "required"
         else:
             default = "none" if field.default is None else f"`{_toml(field.default)}`"
         rows.append(f"| `{name}` | {default} | {_description(field)} |")

@@ -20,7 +20,7 @@ def decode_text(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError:
-        raise OSError(errno.EILSEQ, "it is not text in UTF-8; save it as UTF-8") from None
+        raise OSError(errno.EILSEQ, "not UTF-8 text; save it as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -34,7 +34,7 @@ def read_text(path: Path, max_bytes: int = MAX_BYTES) -> str:
         data = file.read(max_bytes + 1)
     try:
         if len(data) > max_bytes:
-            raise OSError(errno.EFBIG, f"it has more than {max_bytes} bytes")
+            raise OSError(errno.EFBIG, f"larger than {max_bytes} bytes")
         return decode_text(data)
     except OSError as error:
         error.filename = str(path)

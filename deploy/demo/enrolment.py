@@ -11,7 +11,7 @@ from deploy.demo.layout import Layout
 from deploy.demo.networks import NetworkNode
 from deploy.demo.supervisor import LauncherError, Supervisor
 from deploy.demo.system import HubAddresses
-from deploy.network.machine import Failure, as_failures
+from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import NodeOptions, set_up_node
 
 INVITE_LASTS_S = 3_600
@@ -41,10 +41,10 @@ def enrol_networks(
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
         try:
-            with as_failures():
+            with translate_errors():
                 made = set_up_node(layout.network(name), invite, new[name], None)
-        except Failure as failure:
-            raise LauncherError(f"the node of {name}: {failure.words}") from failure
+        except MachineCommandError as failure:
+            raise LauncherError(f"the node of {name}: {failure.message}") from failure
         nodes.append(NetworkNode(name, made.address, made.enrolment))
         session.approve_enrolment(made.enrolment, made.check_number)
     # The council knows the accounts from the networks themselves, not from the hub.

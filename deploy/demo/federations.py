@@ -11,7 +11,7 @@ from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout
 from deploy.demo.supervisor import LauncherError, Supervisor
 from deploy.demo.system import BIN, READY_TIMEOUT_S
-from deploy.network.machine import Failure, as_failures
+from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
@@ -33,11 +33,11 @@ def start_hospitals(
     """
     sites = [(name, hospital) for name in network_names for hospital in HOSPITALS]
     try:
-        with as_failures():
+        with translate_errors():
             for name, hospital in sites:
                 _make_site(layout, name, hospital, model_cache)
-    except Failure as failure:
-        raise LauncherError(failure.words) from failure
+    except MachineCommandError as failure:
+        raise LauncherError(failure.message) from failure
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
     # Servers first: a hospital that finds none tries again only ten seconds later.
     supervisor.wait_for(

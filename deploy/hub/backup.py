@@ -55,10 +55,10 @@ class BackupManifest(BaseModel):
             backup = cls.model_validate_json((folder / _MANIFEST).read_bytes())
         except (FileNotFoundError, ValidationError):
             raise bad_input(
-                f"{folder} is no backup: name what `hub backup --out` made", "no_backup"
+                f"{folder} is not a backup: give a folder created by `hub backup --out`", "no_backup"
             ) from None
         if _sha256(folder / backup.database) != backup.database_sha256:
-            raise bad_input(f"{folder / backup.database} is damaged: take another backup", "damaged_backup")
+            raise bad_input(f"{folder / backup.database} is damaged: use another backup", "damaged_backup")
         return backup
 
 
@@ -80,7 +80,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
     """
     require_no_restore(settings)
     if (revision := steps.read_schema_revision(settings)) is None:
-        raise bad_input("the database is empty, and there is nothing to save: check database_url", "no_hub")
+        raise bad_input("the database is empty, so there is nothing to back up: check database_url", "no_hub")
     with _atomic_folder(out) as folder:
         time_unix_s, database = int(time.time()), folder / dump_file_name(settings)
         # Dump the database first: every artifact that it refers to is already stored.
@@ -158,7 +158,7 @@ def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
 def require_new_folder(out: Path) -> None:
     """Raise ``CommandError`` if the backup's destination already exists."""
     if out.exists():
-        raise bad_input(f"{out} exists already; a backup goes into a new folder", "bad_file")
+        raise bad_input(f"{out} already exists: choose a new folder for the backup", "bad_file")
 
 
 @contextmanager

@@ -53,7 +53,7 @@ def ensure_ca(file: Path) -> bool:
     if file.exists():
         return False
     key = _ensure_key(key_path(file))
-    name = _common_name(f"Collegium hub authority {x509.random_serial_number() % 16**8:08x}")
+    name = _common_name(f"Collegium hub CA {x509.random_serial_number() % 16**8:08x}")
     builder = (
         _builder(name, name, key, key, _INTERNAL_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -114,7 +114,7 @@ def load_certificates(file: Path) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(file.read_bytes())
     except ValueError:
-        raise ValueError(f"{file} holds no certificate in PEM") from None
+        raise ValueError(f"{file} contains no PEM certificate") from None
 
 
 def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: str) -> str | None:
@@ -137,7 +137,7 @@ def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: s
     try:
         server_context.load_cert_chain(certificate, key, password="")
     except ssl.SSLError:
-        return f"{key} is not the key of the first certificate in {certificate}, or has a password"
+        return f"{key} is not the key of the first certificate in {certificate}, or is password-protected"
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = ssl.create_default_context(cafile=ca_file).wrap_bio(to_client, to_server, server_hostname=host)
     server = server_context.wrap_bio(to_server, to_client, server_side=True)
@@ -148,8 +148,8 @@ def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: s
     except ssl.SSLCertVerificationError as error:
         remedy = "get a new one"
         if "issuer" in error.verify_message or "self" in error.verify_message:
-            remedy = "add the intermediate certificates to that file, or name a private authority in ca_file"
-        return f"clients would refuse {certificate} for {host} ({error.verify_message.rstrip('.')}): {remedy}"
+            remedy = "add the intermediate certificates to that file, or set ca_file to the private CA's certificate"
+        return f"clients would reject {certificate} for {host} ({error.verify_message.rstrip('.')}): {remedy}"
     return None
 
 
@@ -188,7 +188,7 @@ def _read_key(file: Path) -> ec.EllipticCurvePrivateKey:
     with suppress(ValueError, TypeError):
         if isinstance(key := load_pem_private_key(file.read_bytes(), None), ec.EllipticCurvePrivateKey):
             return key
-    raise ValueError(f"{file} is no key of the hub's making")
+    raise ValueError(f"{file} is not an unencrypted EC key as the hub creates them")
 
 
 def _common_name(name: str) -> x509.Name:

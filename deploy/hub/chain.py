@@ -60,7 +60,9 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
     """
     relayer, chain = read_relayer_address(settings), Rpc(settings.chain_rpc_url())
     if relayer in plan.members:
-        raise bad_input("the relayer's key lies at the hub, so it cannot be a member", "bad_council")
+        raise bad_input(
+            "the relayer cannot be a council member, because its key is stored on the hub", "bad_council"
+        )
     for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
         if finding.status == "failed":
             raise CommandError(f"rpc_url in hub.toml: {finding.message}", code="chain_error")
@@ -68,8 +70,8 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
     needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
     if (balance_wei := chain.request_int("eth_getBalance", relayer, "latest")) < needed_wei:
         raise CommandError(
-            f"the hub's account has too little gas for the contracts: pay {relayer} at least "
-            f"{(needed_wei - balance_wei) / 1e18:.3g} of the currency of chain "
+            f"the relayer cannot afford to deploy the contracts: pay {relayer} at least "
+            f"{(needed_wei - balance_wei) / 1e18:.3g} in the native currency of chain "
             f"{chain.request_int('eth_chainId')}, and more for rounds; then run `collegium hub init` again",
             code="no_gas",
         )
@@ -97,7 +99,7 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
     try:
         check_contracts(ChainSource(rpc_url, deployment), deployment, Comparison())
     except MismatchError as error:
-        message = f"the chain does not have this version's contracts where the deployment file says ({error})"
+        message = f"the addresses in the deployment file do not hold this version's contracts ({error})"
         raise bad_input(f"{message}: check that file and rpc_url", "wrong_contracts") from error
 
 
@@ -117,16 +119,18 @@ def check_chain(settings: Settings) -> Iterator[Check]:
             return
     deployment, relayer = settings.deployment(), read_relayer_address(settings)
     require_contracts(settings.chain_rpc_url(), deployment)
-    yield ok("contracts", "they have this version's code")
+    yield ok("contracts", "the deployed code matches this version")
     chain = Rpc(settings.chain_rpc_url(), deployment.chain_id)
     yield _randomness_check(chain, deployment)
     if ContractReader(chain, deployment.addresses).read(str, "Registry", "helper").lower() != relayer.lower():
-        yield failed("relayer", f"it may not request rounds: the council orders name_helper helper={relayer}")
+        yield failed(
+            "relayer", f"not allowed to request rounds: the council must approve name_helper helper={relayer}"
+        )
     rounds = count_affordable_rounds(chain, relayer)
     if sentence := check_gas_balance(rounds, relayer, ()):
         yield (note if rounds else failed)("gas", sentence)
     else:
-        yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at today's price")
+        yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at the current gas price")
 
 
 def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:

@@ -27,48 +27,66 @@ from orchestrator.common.settings_file import DEFAULT_FILE, settings_file
 from orchestrator.settings import Settings
 
 app = CommandGroup(
-    no_args_is_help=True, add_completion=False, help="The hub on this machine (docs/deploy.md)."
+    no_args_is_help=True,
+    add_completion=False,
+    help="Set up and operate the hub on this machine (docs/deploy.md).",
 )
 
-_NEW, _CONTRACTS = "A new hub", "Its contracts"
+_HUB_PANEL, _CONTRACTS_PANEL = "Settings of a new hub", "Contracts"
 
 
 def _hub_option(help: str, envvar: str | None = None) -> object:
-    return typer.Option(help=help, envvar=envvar, rich_help_panel=_NEW)
+    return typer.Option(help=help, envvar=envvar, rich_help_panel=_HUB_PANEL)
 
 
 def _contract_option(help: str, minimum: int | None = None, maximum: int | None = None) -> object:
-    return typer.Option(help=help, min=minimum, max=maximum, rich_help_panel=_CONTRACTS)
+    return typer.Option(help=help, min=minimum, max=maximum, rich_help_panel=_CONTRACTS_PANEL)
 
 
 @app.result_command("init")
 @translate_errors()
 def init(
     public_url: Annotated[
-        str | None, _hub_option("Where others reach the hub.", "COLLEGIUM_PUBLIC_URL")
+        str | None, _hub_option("Public HTTPS URL of the hub.", "COLLEGIUM_PUBLIC_URL")
     ] = None,
-    rpc_url: Annotated[str | None, _hub_option("The chain's JSON-RPC.", "COLLEGIUM_RPC_URL")] = None,
+    rpc_url: Annotated[
+        str | None, _hub_option("URL of the chain's JSON-RPC endpoint.", "COLLEGIUM_RPC_URL")
+    ] = None,
     database_url: Annotated[
-        str | None, _hub_option("postgresql://…; else SQLite.", "COLLEGIUM_DATABASE_URL")
+        str | None, _hub_option("PostgreSQL URL. Default: SQLite.", "COLLEGIUM_DATABASE_URL")
     ] = None,
-    certificate_file: Annotated[Path | None, _hub_option("The hub's certificate; else it makes one.")] = None,
-    certificate_key_file: Annotated[Path | None, _hub_option("The key of that certificate.")] = None,
-    ca_file: Annotated[Path | None, _hub_option("Its authority's certificate, if that is private.")] = None,
-    set: Annotated[list[str] | None, _hub_option("NAME=VALUE: any other setting; repeat it.")] = None,
+    certificate_file: Annotated[
+        Path | None, _hub_option("TLS certificate. Default: issued by a new private CA.")
+    ] = None,
+    certificate_key_file: Annotated[Path | None, _hub_option("Private key of the TLS certificate.")] = None,
+    ca_file: Annotated[Path | None, _hub_option("Certificate of the issuing CA, if it is private.")] = None,
+    set: Annotated[list[str] | None, _hub_option("Any other setting, as NAME=VALUE. Repeatable.")] = None,
     deployment: Annotated[
-        Path | None, _contract_option("The deployment file of contracts that exist.")
+        Path | None, _contract_option("Deployment file of existing contracts, instead of --member.")
     ] = None,
     member: Annotated[
-        list[str] | None, _contract_option("Or: the address of a council's member; repeat it.")
+        list[str] | None, _contract_option("Address of a council member, for new contracts. Repeatable.")
     ] = None,
-    threshold: Annotated[int | None, _contract_option("How many members must sign an order.", 1)] = None,
-    helper: Annotated[str | None, _contract_option("Who may request rounds; else the relayer.")] = None,
-    min_phase_s: Annotated[int, _contract_option("No phase may be shorter.", 1, 604_800)] = 600,
-    token: Annotated[str | None, _contract_option("An ERC-20: with it, there is a treasury.")] = None,
-    test_token_holder: Annotated[str | None, _contract_option("Or: who gets a new test token.")] = None,
-    collateral: Annotated[int, _contract_option("Base units, for a seat.", 0, (1 << 96) - 1)] = 0,
+    threshold: Annotated[
+        int | None, _contract_option("Signatures needed for a governance action.", 1)
+    ] = None,
+    helper: Annotated[
+        str | None, _contract_option("Address that may request rounds. Default: the relayer.")
+    ] = None,
+    min_phase_s: Annotated[
+        int, _contract_option("Minimum length of a round's phase, in seconds.", 1, 604_800)
+    ] = 600,
+    token: Annotated[
+        str | None, _contract_option("Address of an ERC-20 token; enables the treasury.")
+    ] = None,
+    test_token_holder: Annotated[
+        str | None, _contract_option("Instead of --token: deploy a test token, held by this address.")
+    ] = None,
+    collateral: Annotated[
+        int, _contract_option("Collateral per seat, in the token's base units.", 0, (1 << 96) - 1)
+    ] = 0,
     randomness: Annotated[
-        str | None, _contract_option("The address of your own IRandomness; else seeds are block hashes.")
+        str | None, _contract_option("Address of an IRandomness contract. Default: block hashes.")
     ] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
@@ -76,7 +94,7 @@ def init(
     from deploy.hub.init import initialise, validate_plan
 
     if bool(member) != bool(threshold) or (member and deployment):
-        raise bad_input("name either --member and --threshold, or --deployment", "bad_council")
+        raise bad_input("give either --member and --threshold, or --deployment", "bad_council")
     if randomness and not member:
         raise bad_input("--randomness is for new contracts: add --member and --threshold", "bad_usage")
     plan = None
@@ -111,11 +129,14 @@ def init(
     created = _report_steps(
         initialise(config, overrides, plan, read_deployment_file(deployment) if deployment else None)
     )
-    there = "" if config == DEFAULT_FILE else f" --config '{config}'"
+    config_option = "" if config == DEFAULT_FILE else f" --config '{config}'"
     by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
-    words = f"Next: `collegium hub doctor{there}`, then {by_systemd}`collegium hub start{there}`"
+    next_steps = (
+        f"Next: `collegium hub doctor{config_option}`, then {by_systemd}`collegium hub start{config_option}`"
+    )
     return CommandResult(
-        {"config": str(config), "made": created}, words if created else f"all was there. {words}"
+        {"config": str(config), "created": created},
+        next_steps if created else f"Nothing to create. {next_steps}",
     )
 
 
@@ -138,7 +159,7 @@ def doctor(as_json: JsonOption = False, _config: ConfigOption = None) -> None:
 @translate_errors()
 def start(
     only: Annotated[
-        Component | None, typer.Option(help="Be this part alone, as units and containers do.")
+        Component | None, typer.Option(help="Run only this component, as systemd and containers do.")
     ] = None,
     _config: ConfigOption = None,
 ) -> None:
@@ -166,7 +187,7 @@ def start(
         settings.deployment()
     for component, address in listen_addresses(settings).items():
         if is_port_in_use(address):
-            raise CommandError(f"port {address[1]} of the {component} is taken: does the hub run already?")
+            raise CommandError(f"port {address[1]} of the {component} is in use: is the hub already running?")
     configure_logs(settings.log_format == "lines")
     supervise_components()
 
@@ -174,8 +195,8 @@ def start(
 @app.result_command("backup")
 @translate_errors()
 def backup(
-    out: Annotated[Path | None, typer.Option(help="A new folder for database and artifacts.")] = None,
-    keys_out: Annotated[Path | None, typer.Option(help="A new folder for keys and hub.toml.")] = None,
+    out: Annotated[Path | None, typer.Option(help="New folder for the database and artifacts.")] = None,
+    keys_out: Annotated[Path | None, typer.Option(help="New folder for the keys and hub.toml.")] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Back up the hub; it may keep running. Store the keys separately from the data."""
@@ -185,7 +206,7 @@ def backup(
     settings, config = _load_hub()
     folders = [folder.resolve() for folder in (out, keys_out) if folder is not None]
     if not folders or (len(folders) == 2 and Path(os.path.commonpath(folders)) in folders):
-        raise bad_input("name --out, --keys-out, or both as folders that are apart", "bad_usage")
+        raise bad_input("give --out, --keys-out or both; neither folder may contain the other", "bad_usage")
     for folder in folders:
         require_new_folder(folder)
     lines, saved = [], None
@@ -194,26 +215,28 @@ def backup(
         lines.append(f"the database and {len(saved.artifacts)} artifacts are in {out}")
     if keys_out is not None:
         back_up_keys(settings, config, keys_out.absolute())
-        lines.append(
-            f"the keys and hub.toml are in {keys_out}, not encrypted: keep them where nobody reads them"
-        )
+        lines.append(f"the keys and hub.toml are in {keys_out}, not encrypted: store them securely")
     with acting_as(find_service_user(settings)):
         audit_local_operation(settings, "backup_keys" if keys_out else "backup")
     if saved is not None and saved.damaged:
-        lines.append(f"but {', '.join(saved.damaged)} are damaged at the hub: take them from an older backup")
+        lines.append(
+            f"but {', '.join(saved.damaged)} are damaged on the hub: recover them from an older backup"
+        )
         raise CommandError("; ".join(lines), code="damaged_artifacts")
-    facts = {"out": out and str(out), "keys_out": keys_out and str(keys_out)}
-    return CommandResult(facts | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
+    data = {"out": out and str(out), "keys_out": keys_out and str(keys_out)}
+    return CommandResult(data | {"artifacts": saved and len(saved.artifacts)}, "\n".join(lines))
 
 
 @app.result_command("restore")
 @translate_errors()
 def restore(
-    folder: Annotated[Path, typer.Argument(help="What `backup --out` made.")],
+    folder: Annotated[Path, typer.Argument(help="Folder created by `backup --out`.")],
     keys: Annotated[
-        Path | None, typer.Option(help="What `backup --keys-out` made: for a new machine.")
+        Path | None, typer.Option(help="Folder created by `backup --keys-out`; needed on a new machine.")
     ] = None,
-    replace: Annotated[bool, typer.Option("--replace", help="Throw away what the database holds.")] = False,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="Overwrite a database that is not empty.")
+    ] = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Restore a stopped hub from a backup, and bring it up to date with the chain."""
@@ -221,14 +244,16 @@ def restore(
 
     created = _report_steps(run(_target_config(), folder.absolute(), keys, may_replace=replace))
     return CommandResult(
-        {"made": created}, "Next: `collegium hub doctor`, start the hub, and give out new tokens"
+        {"created": created}, "Next: `collegium hub doctor`, start the hub, and issue new API tokens"
     )
 
 
 @app.result_command("upgrade")
 @translate_errors()
 def upgrade(
-    backup_out: Annotated[Path | None, typer.Option(help="A new folder; else one in state_folder.")] = None,
+    backup_out: Annotated[
+        Path | None, typer.Option(help="New folder for the backup. Default: in state_folder.")
+    ] = None,
     _config: ConfigOption = None,
 ) -> CommandResult:
     """After installing a new version: back up and migrate the database, and regenerate service files."""
@@ -236,23 +261,21 @@ def upgrade(
 
     created = _report_steps(run(*_load_hub(), backup_out and backup_out.absolute()))
     return CommandResult(
-        {"made": created}, "Next: `systemctl daemon-reload` where systemd runs the hub, and start it again"
+        {"created": created}, "Next: `systemctl daemon-reload` if systemd runs the hub, then restart the hub"
     )
 
 
 def _load_hub() -> tuple[Settings, Path]:
     config = settings_file()
     if config is None:
-        raise bad_input(
-            f"there is no {DEFAULT_FILE}: run `collegium hub init`, or name one with --config", "no_hub"
-        )
+        raise bad_input(f"there is no {DEFAULT_FILE}: run `collegium hub init`, or pass --config", "no_hub")
     return load_hub_settings(), config
 
 
 def _target_config() -> Path:
     config = settings_file()
     if config is None and os.geteuid() != 0:
-        message = f"only root can write {DEFAULT_FILE}: be root, or keep all in one folder with --config DIR/hub.toml"
+        message = f"only root can write {DEFAULT_FILE}: run as root, or use one folder for everything with --config DIR/hub.toml"
         raise bad_input(message, "not_root")
     return config or DEFAULT_FILE
 
@@ -260,6 +283,6 @@ def _target_config() -> Path:
 def _report_steps(created: Iterable[str]) -> list[str]:
     lines = []
     for line in created:
-        print_status(f"made {line}")
+        print_status(f"created {line}")
         lines.append(line)
     return lines

@@ -25,9 +25,7 @@ from orchestrator.settings import Settings
 
 COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
 _INHERITED_VARIABLES = (NO_SANDBOX_VARIABLE, "COLLEGIUM_COORDINATOR_JOURNAL", "COLLEGIUM_PROCESS_TREES")
-"""Our only variables that SuperLink and proxy inherit. Both face the internet, and others may hold the database
-password.
-"""
+"""Our variables that SuperLink and proxy inherit. Both are exposed, and others may hold passwords."""
 _RESTART_POLICY = RestartPolicy(initial_delay_s=1.0, max_delay_s=30.0, reset_after_s=60.0)
 _STOP_GRACE_S = 20.0
 

@@ -53,7 +53,7 @@ Checks = Iterator[Check]
 
 _TIMEOUT_S = 600.0
 _HTTP_TIMEOUT_S = 20.0
-_AS_COORDINATOR = """
+_COORDINATOR_PROBE = """
 import sys, tempfile
 from tier_global.flower.bundle import installed_bundle
 for name in sys.argv[2:]:
@@ -120,16 +120,18 @@ def _check_settings(settings: Settings, config: Path) -> Checks:
             problems.append(f"every user can read {file}: run chmod o= on it")
     yield from (failed("settings", message) for message in problems)
     if not problems:
-        yield ok("settings", f"{config}; the keys are there, and private")
+        yield ok("settings", f"{config}; all keys exist and are private")
     if settings.user is None:
-        yield note("users", "all parts run as one user; in production, let root run init without --config")
+        yield note(
+            "users", "all components run as one user; in production, run init as root without --config"
+        )
     if any(
         not file.exists() or file.read_bytes() != text
         for file, text in render_units(settings, config).items()
     ):
-        yield note("units", "they do not follow from these settings: `collegium hub upgrade` makes them anew")
+        yield note("units", "the systemd units are outdated: `collegium hub upgrade` regenerates them")
     if missing_vendor_files():
-        remedy = "run `npm ci --prefix orchestrator/dashboard` in the sources, and install again"
+        remedy = "run `npm ci --prefix orchestrator/dashboard` in the source tree, and reinstall"
         yield failed("dashboard", f"its browser libraries are missing: {remedy}")
 
 
@@ -142,11 +144,11 @@ def _check_database(settings: Settings) -> Checks:
                 unit.flush()
                 unit.delete(unit.get(Lease, ONLY_ROW + 1))
                 warning = check_token_expiry(unit, int(time.time()))
-            yield ok("database", f"{'SQLite' if sqlite_file(settings) else 'PostgreSQL'} takes a row")
+            yield ok("database", f"{'SQLite' if sqlite_file(settings) else 'PostgreSQL'} is writable")
             tokens, file = TokenService(database, SystemClock()), settings.token_folder / "admin"
             if not file.exists() or tokens.authenticate(file.read_text().strip()) is None:
                 warning = (
-                    f"{file} holds no good token: if you need one, remove it and run `collegium hub init`"
+                    f"{file} contains no valid token: if you need one, remove it and run `collegium hub init`"
                 )
     if warning is not None:
         yield note("tokens", warning)
@@ -162,9 +164,9 @@ def _check_artifacts(settings: Settings) -> Checks:
         store.remove_untouched(digest, int(time.time()) + 86_400)
         warning = check_artifact_space(settings, store, int(time.time()))
     if is_same:
-        yield ok("artifacts", f"one was written to {where}, and read again")
+        yield ok("artifacts", f"wrote a test artifact to {where} and read it back")
     else:
-        yield failed("artifacts", f"{where} gives other bytes than it got: check the disk")
+        yield failed("artifacts", f"{where} returned corrupted data: check the disk")
     yield note("disk", warning) if warning else check_disk_space(settings.artifact_folder)
     if database is not None and database.stat().st_dev != settings.artifact_folder.stat().st_dev:
         yield check_disk_space(database.parent)
@@ -179,10 +181,10 @@ def _check_certificates(settings: Settings, config: Path) -> Checks:
     certificate = require_setting(settings.certificate_file, "certificate_file")
     key = require_setting(settings.certificate_key_file, "certificate_key_file")
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
-    by_init = "`collegium hub init` makes a new one; then start the hub again"
-    renewal = by_init if steps.has_own_ca(settings, config) else "replace it, and start the proxy again"
+    by_init = "`collegium hub init` renews it; then restart the hub"
+    renewal = by_init if steps.has_own_ca(settings, config) else "replace it and restart the proxy"
     superlink = find_service_user(settings, SUPERLINK)
-    for name, file, its_key, reader, ca_file, host, remedy in (
+    for name, file, key_file, reader, ca_file, host, remedy in (
         ("certificate", certificate, key, None, settings.ca_file, steps.public_host(settings), renewal),
         (
             "SuperLink's certificate",
@@ -197,11 +199,11 @@ def _check_certificates(settings: Settings, config: Path) -> Checks:
         validity = _check_validity(name, file, remedy)
         with acting_as(reader):
             is_valid = validity.state != "failed"
-            fault = certificates.find_tls_problem(file, its_key, ca_file, host) if is_valid else None
-        yield failed(name, fault) if fault else validity
+            problem = certificates.find_tls_problem(file, key_file, ca_file, host) if is_valid else None
+        yield failed(name, problem) if problem else validity
     if settings.ca_file is not None:
         yield _check_validity(
-            "authority", settings.ca_file, "see docs/deploy.md: every node needs the next one"
+            "CA", settings.ca_file, "see docs/deploy.md: every node needs the new CA certificate"
         )
 
 
@@ -216,12 +218,12 @@ def _check_proxy(settings: Settings) -> Checks:
     with tempfile.TemporaryDirectory() as folder:
         ProxySettings.from_settings(settings).check(Path(folder) / "nginx.conf")
     with acting_as(find_service_user(settings, PROXY)):
-        passes = os.access(superlink_folder(settings), os.X_OK, effective_ids=True)
-    if passes:
-        yield ok("proxy", "nginx takes its file")
+        is_accessible = os.access(superlink_folder(settings), os.X_OK, effective_ids=True)
+    if is_accessible:
+        yield ok("proxy", "nginx accepts its configuration")
     else:
         remedy = "run chmod o+x on it and on the folders above"
-        yield failed("proxy", f"it cannot look into {superlink_folder(settings)} for nodes' keys: {remedy}")
+        yield failed("proxy", f"cannot look up nodes' keys in {superlink_folder(settings)}: {remedy}")
 
 
 def _check_coordinator(settings: Settings) -> Checks:
@@ -231,7 +233,7 @@ def _check_coordinator(settings: Settings) -> Checks:
         # The worker does the same when it starts.
         TokenService(database, SystemClock()).renew_coordinator_token(token)
     if shutil.which("flwr", path=Path(sys.executable).parent) is None:
-        raise CommandError(f"there is no flwr beside {sys.executable}: pip install 'collegium[hub]'")
+        raise CommandError(f"flwr is not installed next to {sys.executable}: pip install 'collegium[hub]'")
     read = (
         token,
         settings.deployment_file,
@@ -239,7 +241,7 @@ def _check_coordinator(settings: Settings) -> Checks:
         certificates.key_path(superlink_certificate),
     )
     result = subprocess.run(
-        [sys.executable, "-P", "-c", _AS_COORDINATOR, superlink_folder(settings), *read],
+        [sys.executable, "-P", "-c", _COORDINATOR_PROBE, superlink_folder(settings), *read],
         env=superlink_environment(settings),
         preexec_fn=partial(become, find_service_user(settings, SUPERLINK)),
         capture_output=True,
@@ -247,13 +249,14 @@ def _check_coordinator(settings: Settings) -> Checks:
         timeout=_TIMEOUT_S,
     )
     if result.returncode:
-        said = result.stderr.strip().rpartition("\n")[2].partition(": ")[2]
+        reported = result.stderr.strip().rpartition("\n")[2].partition(": ")[2]
         yield failed(
-            "coordinator", f"the SuperLink's user cannot run a coordinator ({said}): run `collegium hub init`"
+            "coordinator",
+            f"the SuperLink's user cannot run a coordinator ({reported}): run `collegium hub init`",
         )
     else:
         yield ok(
-            "coordinator", f"it has a good token, and Flower builds the bundle {result.stdout.split()[-1]}"
+            "coordinator", f"its token is valid, and Flower builds the bundle {result.stdout.split()[-1]}"
         )
     yield check_sandbox()
 
@@ -265,19 +268,19 @@ def _check_running_hub(settings: Settings) -> Checks:
     in_use = {component: address[1] for component, address in listening.items() if is_port_in_use(address)}
     if not in_use:
         yield ok("ports", f"{', '.join(str(port) for _, port in listening.values())} are free")
-        yield note("hub", "it does not run; when it does, doctor goes the whole way through the proxy")
+        yield note("hub", "not running; start it and run doctor again to test it through the proxy")
     elif len(in_use) < len(listening):
         missing = " and ".join(component for component in listening if component not in in_use)
         yield failed(
             "ports",
-            f"something listens at {', '.join(map(str, in_use.values()))}, and no {missing} runs: see the "
-            "hub's log if it was started; else stop that program, or choose other ports in hub.toml",
+            f"ports in use: {', '.join(map(str, in_use.values()))}; not running: {missing}: see the "
+            "hub's log if it was started; otherwise stop the program that uses them, or choose other ports in hub.toml",
         )
     else:
         yield from _check_through_proxy(settings)
         yield _check_superlink(settings)
         if not is_worker_running(settings):
-            yield failed(Component.WORKER, "none holds the lease: see its log")
+            yield failed(Component.WORKER, "no worker holds the lease: see the worker's log")
 
 
 def _check_through_proxy(settings: Settings) -> Checks:
@@ -293,48 +296,48 @@ def _check_through_proxy(settings: Settings) -> Checks:
 
         try:
             ready = request("GET", "/readyz")
-            said = ready.json()
+            reported = ready.json()
             certificate = ready.extensions["network_stream"].get_extra_info("ssl_object").getpeercert()
             statuses = [
                 request("GET", "/v1/tasks", Authorization=f"Bearer {token}").status_code,
                 request("POST", "/v1/fleet/pull-messages").status_code,
                 request("POST", "/v1/control/list-runs").status_code,
             ]
-            findings = [*map(partial(failed, "hub"), said["not_ready"])]
-            findings += map(partial(note, "hub"), said["warnings"])
+            findings = [*map(partial(failed, "hub"), reported["not_ready"])]
+            findings += map(partial(note, "hub"), reported["warnings"])
         except (httpx.HTTPError, ValueError, LookupError) as error:
-            yield failed("hub", f"port {port} does not answer as this hub ({error}): start the hub again")
+            yield failed("hub", f"port {port} does not respond as this hub ({error}): restart the hub")
             return
         yield from findings
         if statuses == [200, 401, 403]:
             yield ok(
-                "hub", "through the proxy, the coordinator's token is taken, and strangers reach no Flower"
+                "hub", "the proxy accepts the coordinator's token and blocks unauthenticated access to Flower"
             )
         else:
-            yield failed("hub", f"the proxy answers {statuses}, and should 200, 401, 403: start it again")
+            yield failed("hub", f"the proxy responds with {statuses} instead of 200, 401, 403: restart it")
         in_file = certificates.load_certificates(
             require_setting(settings.certificate_file, "certificate_file")
         )[0]
         if int(certificate["serialNumber"], 16) != in_file.serial_number:
-            yield note("certificate", "the proxy still shows the one before: start it again")
+            yield note("certificate", "the proxy still serves the previous certificate: restart it")
         if urlsplit(settings.public_url or "").scheme == "https":
             try:
                 client.get(f"{settings.public_url}".rstrip("/") + "/healthz").raise_for_status()
-                yield ok("address", f"{settings.public_url} answers")
+                yield ok("address", f"{settings.public_url} responds")
             except httpx.HTTPError as error:
                 remedy = "check DNS and the firewall from another machine"
-                yield note("address", f"{settings.public_url} is not reached from here ({error}): {remedy}")
+                yield note("address", f"{settings.public_url} is unreachable from here ({error}): {remedy}")
 
 
 def _check_superlink(settings: Settings) -> Check:
-    """List the nodes as the worker does, but from a private Flower home: the hub's user controls the worker's."""
+    """List the nodes with ``flwr``, using a temporary home: the hub's user controls the worker's."""
     with tempfile.TemporaryDirectory() as home:
         write_flower_connection(settings.model_copy(update={"flower_home": Path(home)}))
         try:
             nodes = run_flwr(Path(home), _TIMEOUT_S, "supernode", "list", CONNECTION)["nodes"]
         except FlowerError as error:
-            return failed(Component.SUPERLINK, f"{error}; start the hub again")
+            return failed(Component.SUPERLINK, f"{error}; restart the hub")
     online = sum(node["status"] == "online" for node in nodes)
     return ok(
-        Component.SUPERLINK, f"flwr reaches it; {len(nodes)} nodes are registered, {online} are connected"
+        Component.SUPERLINK, f"reachable by flwr; {len(nodes)} nodes are registered, {online} are connected"
     )

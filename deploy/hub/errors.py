@@ -31,7 +31,9 @@ def translate_errors() -> Iterator[None]:
     except ContractRevertError as error:
         raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
     except ChainError as error:
-        raise CommandError(f"the chain: {error}; check rpc_url in hub.toml", code="chain_error") from error
+        raise CommandError(
+            f"chain request failed: {error}; check rpc_url in hub.toml", code="chain_error"
+        ) from error
     except OSError as error:
         message = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         raise CommandError(message, code="bad_file") from error

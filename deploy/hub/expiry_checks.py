@@ -29,7 +29,7 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
 
     The hub's is fetched from the running proxy, because nginx reads the file only when it starts.
     """
-    files = {"the authority's": settings.ca_file, "the SuperLink's": settings.superlink_certificate_file}
+    files = {"the CA's": settings.ca_file, "the SuperLink's": settings.superlink_certificate_file}
     texts = {name: file.read_text() for name, file in files.items() if file is not None and file.exists()}
     if settings.certificate_file is not None:
         with suppress(OSError):  # the proxy is down; the alert about disconnected nodes covers that
@@ -37,7 +37,9 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
     for name, text in texts.items():
         end = max(each.not_valid_after_utc for each in x509.load_pem_x509_certificates(text.encode()))
         if end.timestamp() < now_unix_s + WARNING_WINDOW_S:
-            return f"{name} certificate ends on {end:%Y-%m-%d}: `collegium hub doctor` says how to renew it"
+            return (
+                f"{name} certificate expires on {end:%Y-%m-%d}: `collegium hub doctor` says how to renew it"
+            )
     return None
 
 
@@ -49,7 +51,9 @@ def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
         TokenRecord.expires_unix_s.between(now_unix_s, now_unix_s + WARNING_WINDOW_S),
     )
     numbers = ", ".join(map(str, unit.scalars(query.order_by(TokenRecord.id).limit(10))))
-    return f"these tokens end within 30 days: {numbers}; run `collegium tokens rotate`" if numbers else None
+    return (
+        f"these tokens expire within 30 days: {numbers}; run `collegium tokens rotate`" if numbers else None
+    )
 
 
 def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: int) -> str | None:
@@ -71,7 +75,7 @@ def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: i
         free_bytes = min(free_bytes, settings.artifact_quota_bytes - stored_bytes)
     if free_bytes >= new_bytes + settings.artifact_limit_bytes:
         return None
-    return "the room for artifacts may end within 30 days: enlarge the hub's disk, or artifact_quota_bytes"
+    return "space for artifacts may run out within 30 days: enlarge the disk or artifact_quota_bytes"
 
 
 def gas_price_wei(chain: Rpc) -> int:
@@ -97,4 +101,4 @@ def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> 
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
     if rounds >= max(_MIN_ROUNDS, planned):
         return None
-    return f"the relayer has gas for {rounds} rounds, and none is requested without: pay {relayer}"
+    return f"the relayer has gas for {rounds} rounds; rounds stop when it runs out: fund {relayer}"

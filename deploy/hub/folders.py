@@ -21,7 +21,7 @@ def require_setting(value: Value | None, name: str) -> Value:
     """Return the value of the setting ``name``, or raise ``CommandError`` if it is not set."""
     if value is None:
         raise bad_input(
-            f"{name} is not set in hub.toml; `collegium hub init` writes a whole one", "bad_settings"
+            f"{name} is not set in hub.toml; `collegium hub init` writes a complete file", "bad_settings"
         )
     return value
 

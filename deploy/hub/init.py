@@ -23,8 +23,8 @@ from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, build_settings
 
 _PROMPTS = {
-    "public_url": "The address at which others reach this hub, such as https://hub.example.org",
-    "rpc_url": "The address of the chain's JSON-RPC",
+    "public_url": "Public URL of this hub, such as https://hub.example.org",
+    "rpc_url": "URL of the chain's JSON-RPC endpoint",
 }
 
 
@@ -57,7 +57,9 @@ def initialise(
     _require_usable(settings, config, is_new=not config.exists())
     if settings.deployment_file.exists():
         if existing is not None and existing != settings.deployment():
-            raise bad_input(f"this hub has other contracts already: {settings.deployment_file}", "other_hub")
+            raise bad_input(
+                f"this hub already uses different contracts: {settings.deployment_file}", "other_hub"
+            )
     elif existing is None and plan is None and not steps.deployment_plan_file(config).exists():
         plan = _prompt_council()
     with lock_hub(config):
@@ -75,8 +77,8 @@ def initialise(
             and steps.read_schema_revision(settings) is not None
         ):
             raise bad_input(
-                f"the relayer's key {settings.relayer_key()} is missing: take it from the keys' backup, "
-                "or make another with `collegium council key` and have the council order name_helper",
+                f"the relayer's key {settings.relayer_key()} is missing: restore it from the key backup, "
+                "or create one with `collegium council key` and have the council approve name_helper",
                 "no_relayer",
             )
         yield from chain(
@@ -97,10 +99,10 @@ def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
     """
     members = tuple(map(parse_address, plan.members))
     if not plan.threshold <= len(set(members)) == len(members) <= MAX_MEMBERS:
-        raise bad_input(f"name --threshold members or more, each once, at most {MAX_MEMBERS}", "bad_council")
-    payers = [each for each in (plan.token, plan.test_token_holder) if each]
-    if len(payers) > 1 or (plan.collateral and not payers):
-        raise bad_input("money needs either --token or --test-token-holder", "bad_money")
+        raise bad_input(f"give between --threshold and {MAX_MEMBERS} distinct members", "bad_council")
+    token_options = [each for each in (plan.token, plan.test_token_holder) if each]
+    if len(token_options) > 1 or (plan.collateral and not token_options):
+        raise bad_input("a treasury needs exactly one of --token and --test-token-holder", "bad_money")
     others = plan.model_dump(
         include={"helper", "token", "test_token_holder", "randomness"}, exclude_none=True
     )
@@ -124,7 +126,8 @@ def _require_unchanged(current: Settings, wanted: Settings, config: Path) -> Non
     for name, value in wanted:
         if value != getattr(current, name):
             raise bad_input(
-                f"{config} has another {name}, and init changes none: edit that file", "other_hub"
+                f"{config} has a different {name}, and init never changes settings: edit that file",
+                "other_hub",
             )
 
 
@@ -142,14 +145,14 @@ def _require_usable(settings: Settings, config: Path, *, is_new: bool) -> None:
     if is_new and not steps.has_own_ca(settings, config):
         if settings.certificate_file == config.parent / CERTIFICATE_FILE:
             raise bad_input(
-                "--ca-file and COLLEGIUM_CA_FILE name the authority of --certificate-file: give that too, or "
-                "neither, and add other authorities to the system's (update-ca-certificates)",
+                "--ca-file and COLLEGIUM_CA_FILE name the CA of --certificate-file: give that too, or "
+                "neither, and add other CAs to the system's trust store (update-ca-certificates)",
                 "bad_usage",
             )
         certificate = require_setting(settings.certificate_file, "certificate_file")
         key = require_setting(settings.certificate_key_file, "certificate_key_file")
-        if fault := certificates.find_tls_problem(certificate, key, settings.ca_file, host):
-            raise bad_input(fault, "bad_certificate")
+        if problem := certificates.find_tls_problem(certificate, key, settings.ca_file, host):
+            raise bad_input(problem, "bad_certificate")
 
 
 def _convert_numbers(values: Mapping[str, object], settings: Settings) -> dict[str, object]:
@@ -168,10 +171,10 @@ def _prompt_setting(name: str) -> str:
 
 def _prompt_council() -> DeploymentPlan:
     if not sys.stdin.isatty():
-        message = "name the council with --member and --threshold, or contracts that exist with --deployment"
+        message = "give the council with --member and --threshold, or existing contracts with --deployment"
         raise bad_input(message, "bad_council")
-    members = typer.prompt(
-        "The addresses of the council's members, with blanks between them", err=True
-    ).split()
-    threshold = typer.prompt("How many of them must sign an order", default=len(members) // 2 + 1, err=True)
+    members = typer.prompt("Addresses of the council members, separated by spaces", err=True).split()
+    threshold = typer.prompt(
+        "Signatures needed for a governance action", default=len(members) // 2 + 1, err=True
+    )
     return validate_plan(DeploymentPlan(members=members, threshold=max(1, threshold)))

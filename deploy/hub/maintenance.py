@@ -38,7 +38,7 @@ _INTERVALS_S = {
     "disk": 3600,
 }
 _REGISTRATION_RETRY_S = 60
-_ROUNDS_PAUSED = "no round is requested"
+_ROUNDS_PAUSED = "rounds are paused"
 
 logger = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class Maintenance:
     """None while no round coordinator can run."""
     _has_gas: bool = False
     _next_due_s: dict[str, float] = field(default_factory=dict)
-    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "upkeep"))
+    _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "maintenance"))
     _current_run: Future[None] | None = None
 
     def run_once(self) -> None:
@@ -131,7 +131,7 @@ class Maintenance:
         finally:
             self._nodes = nodes
         return (
-            None if nodes else f"{_ROUNDS_PAUSED}: the SuperLink does not answer; run `collegium hub doctor`"
+            None if nodes else f"{_ROUNDS_PAUSED}: the SuperLink does not respond; run `collegium hub doctor`"
         )
 
     def _check_connected_nodes(self, tasks: Iterable[TaskState]) -> str | None:
@@ -172,9 +172,9 @@ class Maintenance:
         if self._is_due(f"{what} {done}", _REGISTRATION_RETRY_S):
             try:
                 command()
-                logger.info("%s is %s", what, done)
+                logger.info("%s was %s", what, done)
             except FlowerError as error:
-                logger.warning("%s is not %s: %s", what, done, error)
+                logger.warning("%s could not be %s: %s", what, done, error)
 
     def _count_online(self, task: TaskState) -> int:
         nodes = self._nodes
@@ -184,7 +184,7 @@ class Maintenance:
         with self.database.read() as unit:
             if load_alerts(unit).get(subject) == message:
                 return
-        logger.warning("%s%s", message or f"{subject}: all is well again", f" ({cause})" if cause else "")
+        logger.warning("%s%s", message or f"{subject}: alert cleared", f" ({cause})" if cause else "")
         with self.database.write() as unit:
             unit.execute(delete(AlertRecord).filter_by(subject=subject))
             unit.add_all([AlertRecord(subject, message)] if message else [])

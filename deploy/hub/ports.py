@@ -16,6 +16,6 @@ def is_port_in_use(address: tuple[str, int]) -> bool:
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
             return True
-        message = f"{error.strerror}; change it in hub.toml, or be root for a port below 1024"
+        message = f"{error.strerror}; change it in hub.toml, or run as root for a port below 1024"
         raise OSError(error.errno, message, f"port {address[1]} of {address[0]}") from error
     return False

@@ -28,7 +28,7 @@ def find_nginx() -> str:
     # Debian installs it in /usr/sbin, which is not on an ordinary user's PATH.
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
     if nginx is None:
-        raise CommandError("nginx, the proxy before the hub, is missing: apt-get install nginx-light")
+        raise CommandError("nginx, the hub's reverse proxy, is not installed: apt-get install nginx-light")
     require_root_only(Path(nginx))
     return nginx
 
@@ -82,7 +82,7 @@ class ProxySettings:
         for value in values.values():
             if set(value) & set('$"\\'):
                 raise bad_input(
-                    f'nginx takes no $, " or \\ in {value}: choose another folder', "bad_settings"
+                    f'nginx does not allow $, " or \\ in {value}: choose another folder', "bad_settings"
                 )
         # safe_substitute leaves nginx's own $variables in place.
         install_file(
@@ -109,4 +109,4 @@ class ProxySettings:
         )
         if result.returncode:
             message = result.stderr.strip().partition("\n")[0].partition(": ")[2]
-            raise CommandError(f"nginx refuses its settings ({message}): mend that in hub.toml")
+            raise CommandError(f"nginx rejects its configuration ({message}): correct hub.toml")

@@ -68,7 +68,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
     """
     backup = BackupManifest.read(folder)
     if keys is None and not config.exists():
-        raise bad_input(f"there is no {config}: name the backup of the keys with --keys", "no_hub")
+        raise bad_input(f"there is no {config}: give the key backup with --keys", "no_hub")
     source = config if keys is None or config.exists() else keys / "hub.toml"
     settings = trust_ca_file(build_settings(read_values(source, Settings.model_fields), config))
     _require_compatible(settings, backup)
@@ -78,13 +78,13 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         for name, (file, mode, owner) in list_key_files(settings, config).items():
             if keys is not None and (keys / name).exists() and not file.exists():
                 install_file(file, (keys / name).read_bytes(), mode, owner)
-                yield f"from the backup of the keys: {file}"
+                yield f"from the key backup: {file}"
         with acting_as(find_service_user(settings)):
             relayer = chain.read_relayer_address(settings)
         chain.require_contracts(settings.chain_rpc_url(), backup.deployment)
         require_stopped(settings)
         if not (may_replace or restore_marker(settings).exists() or _is_empty(settings)):
-            message = "the database is not empty: save it with `collegium hub backup`, then add --replace"
+            message = "the database is not empty: back it up with `collegium hub backup`, then add --replace"
             raise CommandError(message, code="not_empty", exit_code=ExitCode.REFUSED)
         yield from _load_artifacts(settings, backup, folder)
 
@@ -101,7 +101,7 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
         yield "the database, brought up to date with the chain: dismissed networks stay locked out"
         yield from report
         if gap is not None:
-            yield f"a row in the audit log that says: {gap.reason}"
+            yield f"an audit log entry that records the gap: {gap.reason}"
         yield from joined(
             steps.ensure_keys(settings),
             steps.ensure_certificates(settings, config),
@@ -120,7 +120,7 @@ def require_stopped(settings: Settings) -> None:
     except DatabaseUnavailableError:
         runs = False  # the database is unusable; the next step reports why
     if runs:
-        message = f"the hub runs: stop it first (a worker that was killed counts for {settings.lease_s} s)"
+        message = f"the hub is running: stop it first (a killed worker's lease lasts {settings.lease_s} s)"
         raise CommandError(message, code="hub_runs", exit_code=ExitCode.REFUSED)
 
 
@@ -131,11 +131,17 @@ def _is_empty(settings: Settings) -> bool:
 
 def _require_compatible(settings: Settings, backup: BackupManifest) -> None:
     if backup.revision not in revisions():
-        raise bad_input("the backup is of another version of Collegium: install that one", "unknown_schema")
+        raise bad_input(
+            "the backup is from another version of Collegium: install that version", "unknown_schema"
+        )
     if backup.database != dump_file_name(settings):
-        raise bad_input(f"{backup.database} is of another kind of database than database_url", "other_hub")
+        raise bad_input(
+            f"{backup.database} is from a different kind of database than database_url", "other_hub"
+        )
     if settings.deployment_file.exists() and settings.deployment() != backup.deployment:
-        raise bad_input(f"the backup is of other contracts than {settings.deployment_file}", "other_hub")
+        raise bad_input(
+            f"the backup belongs to different contracts than {settings.deployment_file}", "other_hub"
+        )
 
 
 def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) -> steps.Progress:
@@ -172,12 +178,12 @@ def _revoke_credentials(settings: Settings) -> list[str]:
         report += [
             f"these users need a new passkey, unless they have left since the backup: {', '.join(users)}",
             "let an admin back in with `collegium dashboard-link --user NAME`; under Settings, People, "
-            "that admin removes who has left and creates a link for everybody else",
+            "that admin removes departed users and creates a link for each of the others",
         ]
     if settings.oidc_issuer is not None:
-        report.append("single sign-on works at once: check that oidc_roles in hub.toml is still right")
+        report.append("single sign-on works immediately: check that oidc_roles in hub.toml is still right")
     if receivers:
-        report.append(f"create again the webhooks that you still want; they went to: {', '.join(receivers)}")
+        report.append(f"recreate the webhooks that you still need; their hosts were: {', '.join(receivers)}")
     return report
 
 

@@ -11,23 +11,23 @@ from orchestrator.settings import Settings
 CA_FILE, CERTIFICATE_FILE = "tls/ca.pem", "tls/hub.pem"
 """Relative to hub.toml. If the settings name these paths, ``init`` creates a CA and the certificate."""
 _HEAD = """\
-# The settings of a Collegium hub. Paths start at this file's folder.
-# A setting behind # shows what holds without it; "" is nothing.
-# COLLEGIUM_NAME in the environment goes before "name" here.
-# After a change: collegium hub doctor, then start the hub again.
+# Settings of a Collegium hub. Relative paths are resolved against this file's folder.
+# A commented-out setting shows its default or an example; "" means unset.
+# The environment variable COLLEGIUM_NAME overrides the setting "name".
+# After a change, run `collegium hub doctor`, then restart the hub.
 
 """
 _PAGE = """\
 # The hub's settings
 
-`make tables` writes this page from `orchestrator/settings.py`.
+`make tables` generates this page from `orchestrator/settings.py`.
 
-The hub has one settings file, `hub.toml`, which [`collegium hub init`](deploy.md) writes. Commands take the
-one that `--config` names, else `COLLEGIUM_CONFIG`, else `/etc/collegium/hub.toml`.
+The hub has one settings file, `hub.toml`, which [`collegium hub init`](deploy.md) writes. Commands use the
+file given by `--config`, then by `COLLEGIUM_CONFIG`, and otherwise `/etc/collegium/hub.toml`.
 
-* Paths start at the folder of that file. A name that is no setting is refused.
-* The environment goes first: `COLLEGIUM_RPC_URL` is `rpc_url`, and so for every setting.
-* No key and no token is a setting: settings name their files. `database_url` and `rpc_url` may hold a
+* Relative paths are resolved against the file's folder. Unknown settings are rejected.
+* Environment variables override the file: `COLLEGIUM_RPC_URL` sets `rpc_url`, and so on.
+* Keys and tokens are stored in files that the settings name. `database_url` and `rpc_url` may hold a
   password, so other users must not read `hub.toml`.
 
 """

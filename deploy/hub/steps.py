@@ -64,10 +64,10 @@ def ensure_keys(settings: Settings) -> Progress:
     with acting_as(find_service_user(settings)):
         if not settings.relayer_key().exists():
             install_file(settings.relayer_key(), f"{new_private_key()}\n".encode(), PRIVATE_MODE)
-            yield f"the key of the relayer, {chain.read_relayer_address(settings)}: {settings.relayer_key()}"
+            yield f"the relayer key for {chain.read_relayer_address(settings)}: {settings.relayer_key()}"
         if settings.webhook_key_file is not None and not settings.webhook_key_file.exists():
             install_file(settings.webhook_key_file, f"{secrets.token_hex(32)}\n".encode(), PRIVATE_MODE)
-            yield f"the key of webhooks: {settings.webhook_key_file}"
+            yield f"the webhook key: {settings.webhook_key_file}"
 
 
 def has_own_ca(settings: Settings, config: Path) -> bool:
@@ -89,7 +89,7 @@ def ensure_certificates(settings: Settings, config: Path) -> Progress:
     if has_own_ca(settings, config):
         ca_file, certificate = config.parent / CA_FILE, config.parent / CERTIFICATE_FILE
         if certificates.ensure_ca(ca_file):
-            yield f"an authority of the hub's own, for browsers and nodes to trust: {ca_file}"
+            yield f"a private CA, for browsers and nodes to trust: {ca_file}"
         if certificates.ensure_certificate(certificate, (public_host(settings),), ca_file):
             yield f"the certificate for {public_host(settings)}: {certificate}"
 
@@ -113,15 +113,15 @@ def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = 
     proxy = ProxySettings.from_settings(settings)
     if overwrite or not proxy.file.exists():
         proxy.write()
-        yield f"the proxy's file: {proxy.file}"
+        yield f"the nginx configuration: {proxy.file}"
     with acting_as(find_service_user(settings)):
         if overwrite or not flower_connection_file(settings).exists():
             write_flower_connection(settings)
-            yield f"Flower's connection: {flower_connection_file(settings)}"
+            yield f"the Flower connection file: {flower_connection_file(settings)}"
     for file, text in render_units(settings, config).items():
         if not file.exists() or (overwrite and file.read_bytes() != text):
             install_file(file, text, PUBLIC_MODE)
-            yield f"a unit: {file}"
+            yield f"a systemd unit: {file}"
 
 
 def read_schema_revision(settings: Settings) -> str | None:
@@ -204,7 +204,7 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
             install_file(file, deployment.to_json(), PUBLIC_MODE)
             with acting_as(find_service_user(settings)):
                 audit_local_operation(settings, "deploy_contracts")
-        yield f"where the contracts are, for the council's members to keep: {file}"
+        yield f"the deployment file, of which each council member should keep a copy: {file}"
     plan_file.unlink(missing_ok=True)
 
 

@@ -35,15 +35,15 @@ def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
 
 
 def _service(component: Component, settings: Settings, config: Path) -> str:
-    service_directives = {
+    own_folders = {
         Component.SUPERLINK: [superlink_folder(settings)],
         Component.PROXY: [proxy_folder(settings)],
     }
-    writable = service_directives.get(component, writable_folders(settings))
-    begins_as_root = settings.user is not None and component in _CAPABILITIES
+    writable = own_folders.get(component, writable_folders(settings))
+    starts_as_root = settings.user is not None and component in _CAPABILITIES
     # With "!" the service starts as root to read hub.toml, which its own user must not; then it drops to that
     # user.
-    program = f"{'!' * begins_as_root}{COLLEGIUM_EXECUTABLE}"
+    program = f"{'!' * starts_as_root}{COLLEGIUM_EXECUTABLE}"
     return render_service_unit(
         f"Collegium hub: {component}",
         user=getpass.getuser() if settings.user is None else settings.user + component.user_suffix,
@@ -56,6 +56,6 @@ def _service(component: Component, settings: Settings, config: Path) -> str:
         ],
         unit_directives=("After=postgresql.service", f"PartOf={TARGET}"),
         service_directives=("ProtectProc=invisible", *NO_GPU_DIRECTIVES),
-        capabilities=_CAPABILITIES[component] if begins_as_root or component is Component.PROXY else "",
+        capabilities=_CAPABILITIES[component] if starts_as_root or component is Component.PROXY else "",
         wanted_by=None,
     )

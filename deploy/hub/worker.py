@@ -35,9 +35,9 @@ def _build_worker_with_maintenance(settings: Settings) -> Worker:
             built.outbox,
             Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
         )
-        upkeep = Maintenance(
+        maintenance = Maintenance(
             settings, outbox.database, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
         )
-        built.maintenance = upkeep.run_once
-        built.reconciler = replace(built.reconciler, can_run_round=upkeep.may_request)
+        built.maintenance = maintenance.run_once
+        built.reconciler = replace(built.reconciler, can_run_round=maintenance.may_request)
     return built

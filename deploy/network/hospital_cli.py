@@ -20,9 +20,7 @@ if TYPE_CHECKING:
     from tier_local.policy.schema import Policy
     from tier_local.provisioning.hospital import HospitalSettings
 
-app = typer.Typer(
-    help="A hospital's site: make it, try it, run it.", add_completion=False, no_args_is_help=True
-)
+app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
 
 ConfigOption = Annotated[
     Path | None,
@@ -30,11 +28,11 @@ ConfigOption = Annotated[
         "--config",
         envvar="COLLEGIUM_CONFIG",
         readable=False,
-        help="hospital.toml, if not at its usual place.",
+        help="Path of hospital.toml, if not the default.",
     ),
 ]
 TaskOption = Annotated[
-    Path | None, typer.Option(help="A task.json; without it, the task that the network last asked about.")
+    Path | None, typer.Option(help="A task.json. Default: the task that the network offered last.")
 ]
 
 
@@ -42,23 +40,23 @@ TaskOption = Annotated[
 def init(
     name: Annotated[str | None, typer.Option(help="The hospital's name, as its network lists it.")] = None,
     network: Annotated[str | None, typer.Option(help="The network's name.")] = None,
-    authority: Annotated[
-        str | None, typer.Option(help="The fingerprint of its authority, as told by telephone.")
+    ca_fingerprint: Annotated[
+        str | None, typer.Option(help="Fingerprint of the network's CA, obtained by telephone.")
     ] = None,
     data_folder: Annotated[
-        Path | None, typer.Option(readable=False, help="With train.jsonl and heldout.jsonl.")
+        Path | None, typer.Option(readable=False, help="Folder with train.jsonl and heldout.jsonl.")
     ] = None,
-    model: Annotated[
-        str | None, typer.Option(help="The consortium's base model, hub:NAME or a folder: get it now.")
-    ] = None,
+    model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,
     model_cache: Annotated[
-        Path | None, typer.Option(readable=False, help="A folder of base models that you have.")
+        Path | None, typer.Option(readable=False, help="Existing folder of base models.")
     ] = None,
-    threads: Annotated[int | None, typer.Option(min=1, max=256, help="Else one for each core.")] = None,
+    threads: Annotated[
+        int | None, typer.Option(min=1, max=256, help="CPU threads. Default: one per core.")
+    ] = None,
     folder: Annotated[
-        Path | None, typer.Option(readable=False, help="Where everything goes, if not to its usual place.")
+        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
-    user: Annotated[str | None, typer.Option(help="For root, with --folder: the site's user.")] = None,
+    user: Annotated[str | None, typer.Option(help="The site's system user (as root, with --folder).")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
@@ -66,12 +64,12 @@ def init(
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from deploy.network import units
     from deploy.network.machine import (
+        exit_on_error,
         grant_read_access,
         make_folder,
         option_or_prompt,
         owner_name,
         run_as_owner,
-        telling,
     )
     from deploy.system import SYSTEM_UNIT_FOLDER
     from tier_local.provisioning import hospital as hospitals
@@ -80,22 +78,22 @@ def init(
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
     is_system_install = folder is None and os.geteuid() == 0
-    with telling(as_json):
+    with exit_on_error(as_json):
         home = resolve_folder(folder or default_folder("hospital"))
         file = home / hospitals.SETTINGS_FILE
         # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
         text, records = None, data_folder and data_folder.absolute()
         if not file.exists():
             records = Path(
-                option_or_prompt(data_folder, "--data-folder", "the folder of the records")
+                option_or_prompt(data_folder, "--data-folder", "the folder with the records")
             ).absolute()
             real = records.resolve()
             text = hospitals.render_settings(
                 {
                     "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
                     "network": option_or_prompt(network, "--network", "the network's name"),
-                    "authority": option_or_prompt(
-                        authority, "--ca-fingerprint", "the fingerprint of the network's authority"
+                    "ca_fingerprint": option_or_prompt(
+                        ca_fingerprint, "--ca-fingerprint", "the fingerprint of the network's CA"
                     ),
                     # Store paths inside the site's folder as relative, so that the folder can be moved.
                     "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
@@ -119,17 +117,16 @@ def init(
             and grant_read_access(owner_name(home), records, (TRAINING_FILE, HELDOUT_FILE))
         )
         if model is not None:
-            typer.echo(f"getting {model} …", err=True)
+            typer.echo(f"fetching {model} …", err=True)
             wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
             run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
     lines = [
-        f"{hospital.name} is in {home}, with its settings in {file.name}"
-        + ("." if text else " as they were."),
+        f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
         *(
-            [f"The user {owner_name(home)} may now read the two files in {records}, by an ACL."]
+            [f"The user {owner_name(home)} may now read the two files in {records} (through an ACL)."]
             * is_access_granted
         ),
-        f"Read its policy, {hospital.policy_file}. A first one permits no task until you approve it.",
+        f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
         'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
         "",
         "Next:",
@@ -141,17 +138,17 @@ def init(
         "  collegium hospital doctor",
         "  collegium hospital approve    # when your network has offered a task",
     ]
-    facts = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
-    print_result(facts, "\n".join(lines), as_json)
+    data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
+    print_result(data, "\n".join(lines), as_json)
 
 
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, certificates, server and disk, and try one training step of a task."""
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
     from tier_local.runners.hospital_checks import hospital_checks
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         found = hospital_checks(*_load_hospital_and_task(config, task))
     exit_with_checks(found, as_json)
 
@@ -159,11 +156,11 @@ def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOp
 @app.command()
 def start(config: ConfigOption = None) -> None:
     """Install the signed certificate if one has arrived, and run the site until it is stopped."""
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
     from tier_local.provisioning.hospital import prepare_kit
     from tier_local.runners.participant import LOG_FILE, serve
 
-    with telling(as_json=False):
+    with exit_on_error(as_json=False):
         hospital, file = _load_hospital(config)
         kit = prepare_kit(hospital, file)
         host, port = kit.server_address()
@@ -183,22 +180,26 @@ def approve(
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
-    from deploy.network.machine import Failure, telling
+    from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.policy.approval import approve_task
     from tier_local.policy.task_review import describe_task, find_risks
     from tier_local.runners.commands import read_spec
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and task is None:
-            raise Failure("--yes needs DIGEST or --task: otherwise the server would choose what you approve")
+            raise MachineCommandError(
+                "--yes needs DIGEST or --task: otherwise the server would choose what you approve"
+            )
         # Read the caller's file before root switches to the site's user.
         spec = None if task is None else read_spec(task)
         hospital, _ = _load_hospital(config)
         policy = _read_policy(hospital)
         spec = spec or _find_offer(hospital, digest, policy)
         if digest not in (None, spec.digest):
-            raise Failure(f"{task} has the digest {spec.digest}, not {digest}: ask the task's author")
+            raise MachineCommandError(
+                f"{task} has the digest {spec.digest}, not {digest}: ask the task's author"
+            )
         risks = find_risks(spec, policy)
         warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in risks]
         typer.echo("\n".join([*describe_task(spec), "", *warnings]), err=True)
@@ -208,14 +209,14 @@ def approve(
                 f"Type yes to let {spec.name} use the records of {hospital.name}: ", nl=False, err=True
             )
             if sys.stdin.readline().strip().lower() != "yes":
-                raise Failure("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
+                raise MachineCommandError("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
         approve_task(hospital.policy_file, spec.digest)
         if policy.tasks == "any":
-            words = f'{hospital.policy_file} says "tasks": "any", so every task is permitted already.'
+            message = f'{hospital.policy_file} says "tasks": "any", so every task is permitted already.'
         else:
-            words = f"{spec.name} is approved: {spec.digest}.{_restart_hint(hospital)}"
-    facts = {"name": spec.name, "digest": spec.digest, "warnings": [asdict(risk) for risk in risks]}
-    print_result(facts, words, as_json)
+            message = f"{spec.name} is approved: {spec.digest}.{_restart_hint(hospital)}"
+    data = {"name": spec.name, "digest": spec.digest, "warnings": [asdict(risk) for risk in risks]}
+    print_result(data, message, as_json)
 
 
 @app.command()
@@ -228,26 +229,26 @@ def revoke(
 
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
     from tier_local.policy.approval import revoke_task
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         digest = _parse_digest(digest)
         hospital, _ = _load_hospital(config)
         _read_policy(hospital)
         revoke_task(hospital.policy_file, digest)
-        words = f"{digest} is no longer approved.{_restart_hint(hospital)}"
-    print_result({"digest": digest}, words, as_json)
+        message = f"{digest} is no longer approved.{_restart_hint(hospital)}"
+    print_result({"digest": digest}, message, as_json)
 
 
 @app.command()
 def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
     from tier_local.policy.approval import list_offered_tasks
     from tier_local.policy.description import ANY_TASK_WARNING
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         hospital, _ = _load_hospital(config)
         policy = _read_policy(hospital)
         names = {spec.digest: spec.name for spec in list_offered_tasks(hospital.state_folder)}
@@ -273,7 +274,10 @@ def fetch_model(
     at: Annotated[
         Path | None,
         typer.Option(
-            "--path", resolve_path=True, readable=False, help="Your copy, where the task names a folder."
+            "--path",
+            resolve_path=True,
+            readable=False,
+            help="Your copy of the model, if the task names a folder.",
         ),
     ] = None,
     task: TaskOption = None,
@@ -281,69 +285,73 @@ def fetch_model(
     as_json: JsonOption = False,
 ) -> None:
     """Download or copy a task's base model, and verify its digest."""
-    from deploy.network.machine import Failure, telling
+    from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.provisioning.hospital import fetch_base_model
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         hospital, _, spec = _load_hospital_and_task(config, task)
         if spec is None:
-            raise Failure("the network has asked about no task yet: name one with --task")
+            raise MachineCommandError("the network has not offered a task yet: give one with --task")
         # The server chose this spec, and with it what would be downloaded.
         if task is None and not _read_policy(hospital).approves(spec.digest):
-            raise Failure(
+            raise MachineCommandError(
                 f"the task {spec.name} is not approved: run `collegium hospital approve {spec.digest}` first",
                 ExitCode.REFUSED,
             )
-        typer.echo(f"getting {spec.base_model.source} …", err=True)
+        typer.echo(f"fetching {spec.base_model.source} …", err=True)
         folder = fetch_base_model(hospital, spec.base_model, at)
-    print_result({"folder": str(folder)}, f"it is in {folder}; the site need not be started again", as_json)
+    print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
 
 
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
     from tier_local.provisioning.hospital import create_signing_request
     from tier_local.provisioning.provision import read_request
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         hospital, file = _load_hospital(config)
         create_signing_request(hospital)
         key = read_request(hospital.request_file).public_key_sha256
-    lines = ["Next:", *_request_instructions(hospital, file, key), "  Start the site again."]
+    lines = ["Next:", *_request_instructions(hospital, file, key), "  Restart the site."]
     print_result(_request_data(hospital, file, key), "\n".join(lines), as_json)
 
 
 @app.command()
 def withdraw(
     records: Annotated[
-        Path | None, typer.Option(help="A file with the records, a line each, as in train.jsonl.")
+        Path | None, typer.Option(help="File with the records, one per line as in train.jsonl.")
     ] = None,
     line: Annotated[
-        list[int] | None, typer.Option(min=1, help="A line of train.jsonl; once for each.")
+        list[int] | None, typer.Option(min=1, help="Line number in train.jsonl. Repeatable.")
     ] = None,
-    heldout_line: Annotated[list[int] | None, typer.Option(min=1, help="A line of heldout.jsonl.")] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only say where they went.")] = False,
+    heldout_line: Annotated[
+        list[int] | None, typer.Option(min=1, help="Line number in heldout.jsonl. Repeatable.")
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Exclude records from all future training and voting, and list the rounds that used them. Irreversible."""
-    from deploy.network.machine import Failure, telling
+    from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy import consent
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         if not (records or line or heldout_line):
-            raise Failure("name the records, with --records, --line or --heldout-line")
+            raise MachineCommandError("select the records with --records, --line or --heldout-line")
         # Read the caller's file before root switches to the site's user.
         named = [] if records is None else list(messages_by_line(records).values())
         hospital, _ = _load_hospital(config)
         for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
-            there = messages_by_line(hospital.data_folder / name) if numbers else {}
-            if missing := set(numbers) - there.keys():
-                raise Failure(f"{hospital.data_folder / name} has no record in line {min(missing)}")
-            named += [there[number] for number in numbers]
+            by_line = messages_by_line(hospital.data_folder / name) if numbers else {}
+            if missing := set(numbers) - by_line.keys():
+                raise MachineCommandError(
+                    f"{hospital.data_folder / name} has no record in line {min(missing)}"
+                )
+            named += [by_line[number] for number in numbers]
         try:
             with consent.open_ledger(hospital.state_folder) as book:
                 hashes = book.hash_records(named)
@@ -351,14 +359,14 @@ def withdraw(
                     book.withdraw(hashes, int(time.time()))
                 found = book.find_uses(hashes)
         except PolicyRefusalError as error:
-            raise Failure(error.detail, ExitCode.FAILED) from error
+            raise MachineCommandError(error.detail, ExitCode.FAILED) from error
     unused = len(hashes.difference(*(each.hashes for each in found)))
     commands = [
         f"collegium node withdraw --task {each.round_info.task_digest} "
         f"--round {each.round_info.parent_digest} --records {len(each.hashes)}"
         for each in consent.first_training_uses(found)
     ]
-    facts = {
+    data = {
         "records": len(hashes),
         "records_never_used": unused,
         "is_withdrawn": not dry_run,
@@ -368,9 +376,9 @@ def withdraw(
         ],
         "network_commands": commands,
     }
-    done = "nothing was changed" if dry_run else "this site trains and votes on them no more"
-    lines = [f"{len(hashes)} records; {done}.", *_describe_rounds(found, unused, commands)]
-    print_result(facts, "\n".join(lines), as_json)
+    outcome = "nothing was changed" if dry_run else "this site no longer trains or votes on them"
+    lines = [f"{len(hashes)} records; {outcome}.", *_describe_rounds(found, unused, commands)]
+    print_result(data, "\n".join(lines), as_json)
 
 
 def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:
@@ -380,11 +388,11 @@ def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequen
         at, day = each.round_info, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
         yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {JOB_KIND_LABELS[at.use]}"
     if found:
-        yield "A round counts all records that it could draw from. Aborted rounds have no number here."
+        yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
     if unused:
-        yield f"{unused} went into no round. If you expected one: a record is known by its exact words."
+        yield f"{unused} were not used in any round. Records are matched by their exact text."
     if commands:
-        yield "Ask your network to run this; it names no person:"
+        yield "Ask your network to run this; it contains no personal data:"
         yield from (f"  {command}" for command in commands)
     else:
         yield "None was trained on, so there is nothing to tell your network."
@@ -415,34 +423,34 @@ def _load_hospital_and_task(
 def _parse_digest(text: str) -> str:
     """Normalize a typed digest; `sha256sum` prints one without the 0x."""
     from contracts.digests import is_digest
-    from deploy.network.machine import Failure
+    from deploy.network.machine import MachineCommandError
 
     if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
-        raise Failure(f"{text!r} is not a spec digest: give all 64 hex digits")
+        raise MachineCommandError(f"{text!r} is not a spec digest: give all 64 hex digits")
     return digest
 
 
 def _read_policy(hospital: "HospitalSettings") -> "Policy":
-    from deploy.network.machine import Failure
+    from deploy.network.machine import MachineCommandError
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy.schema import read_policy
 
     try:
         return read_policy(hospital.policy_file)
     except PolicyRefusalError as error:
-        raise Failure(error.detail) from error
+        raise MachineCommandError(error.detail) from error
 
 
 def _find_offer(hospital: "HospitalSettings", digest: str | None, policy: "Policy") -> "TaskSpec":
     """Return the offered spec with this digest; without a digest, the newest one that is not approved."""
-    from deploy.network.machine import Failure
+    from deploy.network.machine import MachineCommandError
     from tier_local.policy.approval import list_offered_tasks
 
     for spec in list_offered_tasks(hospital.state_folder):
         if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
             return spec
     what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
-    raise Failure(
+    raise MachineCommandError(
         f"the network has offered {what}: see `collegium hospital tasks`, ask the network to run "
         "`collegium node approve`, or name a task.json with --task"
     )
@@ -453,14 +461,16 @@ def _restart_hint(hospital: "HospitalSettings") -> str:
 
     if has_dedicated_folder(hospital.site_file(), hospital.policy_file):
         return ""
-    return " The policy lies among other files, so restart the site: until then it refuses all work."
+    return (
+        " The policy shares its folder with other files, so restart the site: until then it refuses all work."
+    )
 
 
 def _request_instructions(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
     return [
-        f"  Send {hospital.request_file} to your network; it holds no secret.",
-        f"  Tell it by telephone the fingerprint of your key: {key}",
-        f"  Put its answer at {hospital.signed_file(file)}",
+        f"  Send {hospital.request_file} to your network; it is not secret.",
+        f"  Tell the network by telephone the fingerprint of your key: {key}",
+        f"  Put the signed file that it returns at {hospital.signed_file(file)}",
     ]
 
 
@@ -468,5 +478,5 @@ def _request_data(hospital: "HospitalSettings", file: Path, key: str) -> dict[st
     return {
         "request": str(hospital.request_file),
         "fingerprint": key,
-        "answer": str(hospital.signed_file(file)),
+        "signed_file": str(hospital.signed_file(file)),
     }

@@ -26,42 +26,44 @@ from tier_local.errors import InnerRoundError
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
 _BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
-_FAILED, _FAILURE = b"failed ", TypeAdapter(tuple[str, ExitCode])
+_ERROR_PREFIX, _ERROR_ADAPTER = b"failed ", TypeAdapter(tuple[str, ExitCode])
 
 
-class Failure(Exception):
+class MachineCommandError(Exception):
     """An expected failure of a ``node`` or ``hospital`` command, with its message and exit code."""
 
-    def __init__(self, words: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
-        super().__init__(words)
-        self.words, self.exit_code = words, exit_code
+    def __init__(self, message: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
+        super().__init__(message)
+        self.message, self.exit_code = message, exit_code
 
 
 @contextmanager
-def as_failures() -> Iterator[None]:
-    """Re-raise expected errors in the block as ``Failure``."""
+def translate_errors() -> Iterator[None]:
+    """Re-raise expected errors in the block as ``MachineCommandError``."""
     try:
         yield
     except InnerRoundError as error:
-        raise Failure(str(error), error.exit_code) from error
+        raise MachineCommandError(str(error), error.exit_code) from error
     except ProtocolError as error:
-        raise Failure(str(error)) from error
+        raise MachineCommandError(str(error)) from error
     except HubRejectedError as error:
-        raise Failure(f"the hub refuses: {error}", ExitCode.REFUSED) from error
+        raise MachineCommandError(f"the hub rejected the request: {error}", ExitCode.REFUSED) from error
     except HubUnavailableError as error:
-        raise Failure(f"{error}; run this again when that is mended", ExitCode.FAILED) from error
+        raise MachineCommandError(
+            f"{error}; run this command again once that is fixed", ExitCode.FAILED
+        ) from error
     except OSError as error:
-        raise Failure(f"{error.filename}: {error.strerror}") from error
+        raise MachineCommandError(f"{error.filename}: {error.strerror}") from error
 
 
 @contextmanager
-def telling(as_json: bool) -> Iterator[None]:
+def exit_on_error(as_json: bool) -> Iterator[None]:
     """Print an expected error in the block, as text or JSON, and exit with its exit code."""
     try:
-        with as_failures():
+        with translate_errors():
             yield
-    except Failure as failure:
-        fail(failure.exit_code, failure.words, as_json)
+    except MachineCommandError as failure:
+        fail(failure.exit_code, failure.message, as_json)
 
 
 def option_or_prompt(given: str | Path | None, option: str, prompt: str, default: str | None = None) -> str:
@@ -74,12 +76,12 @@ def option_or_prompt(given: str | Path | None, option: str, prompt: str, default
         default: The prompt's default.
 
     Raises:
-        Failure: The value is missing and stdin is not a terminal.
+        MachineCommandError: The value is missing and stdin is not a terminal.
     """
     if given is not None:
         return str(given)
     if not sys.stdin.isatty():
-        raise Failure(f"{option} is missing: {prompt}")
+        raise MachineCommandError(f"{option} is missing: {prompt}")
     return str(typer.prompt(prompt, default=default, err=True)).strip()
 
 
@@ -107,7 +109,7 @@ def chown_subfolder(home: Path, inner: Path, user: str) -> None:
         user: The new owner's name.
 
     Raises:
-        Failure: This process is not root.
+        MachineCommandError: This process is not root.
         OSError: A component of ``inner`` is missing or a symlink.
     """
     with ExitStack() as stack:
@@ -138,7 +140,7 @@ def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> Non
 
 def _ensure_user_ids(folder: Path, user: str) -> tuple[int, int]:
     if os.geteuid() != 0:
-        raise Failure(f"only root can give {folder} to the user {user}")
+        raise MachineCommandError(f"only root can give {folder} to the user {user}")
     ensure_system_user(user, folder)
     entry = pwd.getpwnam(user)
     return entry.pw_uid, entry.pw_gid
@@ -167,7 +169,7 @@ def grant_read_access(user: str, folder: Path, names: Iterable[str]) -> bool:
     missing = [path for path, rights in wanted.items() if not _has_rights(user, path, rights)]
     for path in missing:
         change = ("setfacl", "--modify", f"user:{user}:{wanted[path]}", "--", str(path))
-        run_system_command(f"{user} cannot be let to read {path}", *change, user=find_owner(path))
+        run_system_command(f"cannot grant {user} read access to {path}", *change, user=find_owner(path))
     return bool(missing)
 
 
@@ -207,9 +209,9 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
         work: The function.
 
     Raises:
-        Failure: The function raised an expected error, the child died, or the folder is locked.
+        MachineCommandError: The function raised an expected error, the child died, or the folder is locked.
     """
-    with as_failures():
+    with translate_errors():
         if find_owner(folder) is None:
             with lock_setup_folder(folder):
                 return work()
@@ -220,12 +222,12 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
 
     def as_owner() -> None:
         try:
-            with as_failures():
+            with translate_errors():
                 become_owner_of(folder)
                 with lock_setup_folder(folder):
                     writer.send_bytes(adapter.dump_json((work(),)))
-        except Failure as failure:
-            writer.send_bytes(_FAILED + _FAILURE.dump_json((failure.words, failure.exit_code)))
+        except MachineCommandError as failure:
+            writer.send_bytes(_ERROR_PREFIX + _ERROR_ADAPTER.dump_json((failure.message, failure.exit_code)))
 
     child = multiprocessing.get_context("fork").Process(target=as_owner)
     child.start()
@@ -233,9 +235,11 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
     try:
         reply = reader.recv_bytes()
     except EOFError:
-        raise Failure(f"the work in {folder} broke off; run this again", ExitCode.FAILED) from None
+        raise MachineCommandError(
+            f"the setup process in {folder} exited unexpectedly; run this command again", ExitCode.FAILED
+        ) from None
     finally:
         child.join()
-    if reply.startswith(_FAILED):
-        raise Failure(*_FAILURE.validate_json(reply.removeprefix(_FAILED)))
+    if reply.startswith(_ERROR_PREFIX):
+        raise MachineCommandError(*_ERROR_ADAPTER.validate_json(reply.removeprefix(_ERROR_PREFIX)))
     return adapter.validate_json(reply)[0]

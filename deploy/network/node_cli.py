@@ -18,21 +18,28 @@ app = typer.Typer(help=main.app.info.help, add_completion=False, no_args_is_help
 
 @app.command()
 def init(
-    invite: Annotated[Path | None, typer.Option(help="The file that the hub's admin gave you.")] = None,
+    invite: Annotated[Path | None, typer.Option(help="Invite file from the hub's admin.")] = None,
     rpc_url: Annotated[
-        str | None, typer.Option(envvar="COLLEGIUM_RPC_URL", help="Your own endpoint of the chain.")
+        str | None,
+        typer.Option(envvar="COLLEGIUM_RPC_URL", help="URL of your own JSON-RPC endpoint for the chain."),
     ] = None,
-    site: Annotated[list[str] | None, typer.Option(help="A hospital's name; once for each.")] = None,
+    site: Annotated[list[str] | None, typer.Option(help="Name of a hospital. Repeatable.")] = None,
     server_host: Annotated[
-        str | None, typer.Option(help="The name by which they reach this machine.")
+        str | None, typer.Option(help="Host name at which the hospitals reach this machine.")
     ] = None,
-    server_port: Annotated[int, typer.Option(min=1, max=65535, help="The port that they connect to.")] = 8102,
-    supernode_port: Annotated[int, typer.Option(min=1, max=65535, help="A free one, on loopback.")] = 9094,
+    server_port: Annotated[
+        int, typer.Option(min=1, max=65535, help="Port that the hospitals connect to.")
+    ] = 8102,
+    supernode_port: Annotated[
+        int, typer.Option(min=1, max=65535, help="Free loopback port for the SuperNode.")
+    ] = 9094,
     folder: Annotated[
-        Path | None, typer.Option(readable=False, help="Where everything goes, if not to its usual place.")
+        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
-    user: Annotated[str | None, typer.Option(help="For root, with --folder: the node's user.")] = None,
-    server_user: Annotated[str | None, typer.Option(help="For root, with --folder: the server's.")] = None,
+    user: Annotated[str | None, typer.Option(help="The node's system user (as root, with --folder).")] = None,
+    server_user: Annotated[
+        str | None, typer.Option(help="The server's system user (as root, with --folder).")
+    ] = None,
     owner_key_file: OwnerKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -43,12 +50,12 @@ def init(
     from contracts.protocol.invite import InvalidInviteError, Invite
     from deploy.network import node_setup, units
     from deploy.network.machine import (
-        Failure,
+        MachineCommandError,
         chown_subfolder,
+        exit_on_error,
         make_folder,
         option_or_prompt,
         run_as_owner,
-        telling,
     )
     from deploy.system import SYSTEM_UNIT_FOLDER
     from tier_global.errors import SetupError
@@ -59,23 +66,23 @@ def init(
     is_system_install = is_default_folder and os.geteuid() == 0
     if is_system_install:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
-    with telling(as_json):
+    with exit_on_error(as_json):
         home = resolve_folder(folder or default_folder("node"))
         settings_file = home / SETTINGS_FILE
         parsed_invite = options = None
         if invite is not None or not (home / node_setup.ENROLMENT_FILE).exists():
-            file = Path(option_or_prompt(invite, "--invite", "the file with the invite"))
+            file = Path(option_or_prompt(invite, "--invite", "the invite file"))
             try:
                 parsed_invite = Invite.parse(_read_checked(file))
             except InvalidInviteError as error:
-                raise Failure(f"{file}: {error}") from None
+                raise MachineCommandError(f"{file}: {error}") from None
         if not settings_file.exists():
             names = (
-                site or option_or_prompt(None, "--site", "the hospitals' names, with spaces between").split()
+                site or option_or_prompt(None, "--site", "the hospitals' names, separated by spaces").split()
             )
-            prompt = "the name by which the hospitals reach this machine"
+            prompt = "the host name at which the hospitals reach this machine"
             options = node_setup.NodeOptions(
-                rpc_url=option_or_prompt(rpc_url, "--rpc-url", "your own endpoint of the chain"),
+                rpc_url=option_or_prompt(rpc_url, "--rpc-url", "the URL of your own JSON-RPC endpoint"),
                 network={"sites": [{"name": name} for name in names]},
                 server=(
                     option_or_prompt(server_host, "--server-host", prompt, socket.gethostname()),
@@ -87,7 +94,7 @@ def init(
         try:
             owner = None if owner_key_file is None else read_key(owner_key_file)
         except SetupError as error:
-            raise Failure(str(error)) from error
+            raise MachineCommandError(str(error)) from error
         make_folder(home, user)
         summary = run_as_owner(
             home, node_setup.NodeSummary, lambda: node_setup.set_up_node(home, parsed_invite, options, owner)
@@ -102,21 +109,21 @@ def init(
             run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
     lines = [
         f"{summary.network} is in {home}, with its settings in {settings_file.name}"
-        + (" as they were." if options is None else "."),
+        + (" unchanged." if options is None else "."),
         f"Keep a copy of {home / 'node.key'} in a safe place.",
         "",
-        "The consortium's admin calls you. Read out this check number:",
+        "The consortium's admin will call you. Read out this check number:",
         f"  {summary.check_number}",
         "",
         "Compare this with a member of the council, by telephone and not through the hub:",
         f"  enrolment       {summary.enrolment}",
         f"  your account    {summary.address}",
         f"  signing key     {summary.signer}",
-        f"  who gives orders: {summary.council}",
+        f"  council         {summary.council}",
         f"  sha256sum of deployment.json  {summary.deployment_sha256}",
         *(
-            ["", "Tell your hospitals the authority's fingerprint:", f"  {summary.authority}"]
-            if summary.authority
+            ["", "Tell your hospitals the CA fingerprint:", f"  {summary.ca_fingerprint}"]
+            if summary.ca_fingerprint
             else []
         ),
         "",
@@ -127,8 +134,8 @@ def init(
         if is_system_install
         else f"  collegium node start    # units for systemd are in {home / 'systemd'}",
     ]
-    facts = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
-    print_result({**facts, "config": str(settings_file)}, "\n".join(lines), as_json)
+    data = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
+    print_result({**data, "config": str(settings_file)}, "\n".join(lines), as_json)
 
 
 def _read_checked(file: str | Path) -> str:
@@ -142,9 +149,11 @@ def _read_checked(file: str | Path) -> str:
 
 @app.command()
 def certify(
-    hospital: Annotated[str, typer.Argument(help="Whom you vouch for; the request must be for that name.")],
-    request: Annotated[Path, typer.Option(help="The file that the hospital sent.")],
-    fingerprint: Annotated[str, typer.Option(help="Of its key, as the hospital told it by telephone.")],
+    hospital: Annotated[str, typer.Argument(help="Name of the hospital; it must match the request.")],
+    request: Annotated[Path, typer.Option(help="Certificate request that the hospital sent.")],
+    fingerprint: Annotated[
+        str, typer.Option(help="Fingerprint of the hospital's key, obtained by telephone.")
+    ],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -152,19 +161,21 @@ def certify(
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
-    from deploy.network.machine import run_as_owner, telling
+    from deploy.network.machine import exit_on_error, run_as_owner
     from tier_local.provisioning.provision import SIGNED_SUFFIX
 
-    with telling(as_json):
-        file, asked = find_settings("node", config), request.read_bytes()
-        answer, authority = run_as_owner(
-            file.parent, tuple[bytes, str], lambda: node_setup.certify(file, hospital, asked, fingerprint)
+    with exit_on_error(as_json):
+        file, request_bytes = find_settings("node", config), request.read_bytes()
+        signed, ca_fingerprint = run_as_owner(
+            file.parent,
+            tuple[bytes, str],
+            lambda: node_setup.certify(file, hospital, request_bytes, fingerprint),
         )
         out = request.with_name(hospital + SIGNED_SUFFIX)
-        atomic_write(out, answer)
+        atomic_write(out, signed)
     print_result(
-        {"answer": str(out), "authority": authority},
-        f"send {out} to {hospital}, which puts it beside its hospital.toml",
+        {"signed_file": str(out), "ca_fingerprint": ca_fingerprint},
+        f"send {out} to {hospital}, which puts it next to its hospital.toml",
         as_json,
     )
 
@@ -174,13 +185,13 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Issue new keys and certificates, valid for 360 days, to the network's server and the node."""
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
-    from deploy.network.machine import telling
+    from deploy.network.machine import exit_on_error
 
-    with telling(as_json):
+    with exit_on_error(as_json):
         until = node_setup.renew(find_settings("node", config))
     print_result(
         {"valid_until": until.isoformat()},
-        f"the certificates are valid until {until:%Y-%m-%d}; start the node again, and its server takes them",
+        f"the certificates are valid until {until:%Y-%m-%d}; restart the node and its server to use them",
         as_json,
     )
 

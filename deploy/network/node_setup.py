@@ -22,7 +22,7 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.sanitize import describe_validation_error
-from deploy.network.machine import Failure, run_as_owner
+from deploy.network.machine import MachineCommandError, run_as_owner
 from tier_global.cli.doctor import describe_council
 from tier_global.cli.enrolment import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
@@ -42,8 +42,8 @@ ENROLMENT_FILE = "enrolment.json"
 FEDERATION = Path("federation")
 CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
 _HEAD = """\
-# The settings of this network's node; `collegium node doctor` tries them. Paths start at this file's folder.
-# Start the node again after a change; allowed_bundles and [network] count at once.
+# Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
+# Restart the node after a change. Changes to allowed_bundles and [network] apply immediately.
 
 """
 
@@ -74,7 +74,7 @@ class NodeSummary:
     signer: str
     council: str
     deployment_sha256: str
-    authority: str | None
+    ca_fingerprint: str | None
     """Fingerprint of the network's CA, if it has one."""
     server_kit: Path | None
     ca_folder: Path | None
@@ -92,10 +92,10 @@ def set_up_node(
         owner: The key of the network's account, if it differs from the node's signing key.
 
     Raises:
-        Failure: The options or the invite do not fit, or the chain cannot be read.
+        MachineCommandError: The options or the invite do not fit, or the chain cannot be read.
         HubError: The hub is unreachable or rejects the enrolment.
     """
-    with _as_failures():
+    with _translate_node_errors():
         if not (folder / SETTINGS_FILE).exists():
             assert invite is not None
             assert options is not None
@@ -103,13 +103,13 @@ def set_up_node(
         config = open_settings(folder / SETTINGS_FILE)
         network, deployment = Network.read(config.file), read_deployment(config)
         if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
-            raise Failure(
-                f"the invite is for another network or consortium than {folder}: take another --folder"
+            raise MachineCommandError(
+                f"the invite is for another network or consortium than {folder}: choose another --folder"
             )
         council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
         if invite is not None:
             _enrol(config, invite, owner)
-        authority, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
+        ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
         return NodeSummary(
             network=network.name,
             enrolment=enrolled["enrolment"],
@@ -118,9 +118,11 @@ def set_up_node(
             signer=read_key(config.key_file, config.wallet).address,
             council=council,
             deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
-            authority=provision.read_ca_fingerprint(authority) if authority and authority.exists() else None,
+            ca_fingerprint=provision.read_ca_fingerprint(ca_folder)
+            if ca_folder and ca_folder.exists()
+            else None,
             server_kit=config.server_kit,
-            ca_folder=authority,
+            ca_folder=ca_folder,
         )
 
 
@@ -137,12 +139,12 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
         The content of the signed file, and the CA's fingerprint.
 
     Raises:
-        Failure: The site is unknown, or the request does not match.
+        MachineCommandError: The site is unknown, or the request does not match.
     """
-    network, authority = Network.read(settings_file), _ca_folder(settings_file)
+    network, ca_folder = Network.read(settings_file), _ca_folder(settings_file)
     if hospital not in [site.name for site in network.sites]:
-        raise Failure(f"{hospital} is not among the sites in {settings_file}: add it there first")
-    return _sign_request(authority, hospital, request, fingerprint)
+        raise MachineCommandError(f"{hospital} is not among the sites in {settings_file}: add it there first")
+    return _sign_request(ca_folder, hospital, request, fingerprint)
 
 
 def renew(settings_file: Path) -> datetime:
@@ -152,14 +154,16 @@ def renew(settings_file: Path) -> datetime:
         When the server's new certificate expires.
 
     Raises:
-        Failure: The server's kit or the CA is missing or inaccessible.
+        MachineCommandError: The server's kit or the CA is missing or inaccessible.
     """
-    with _as_failures(), settings_as_owner(settings_file) as (config, user):
+    with _translate_node_errors(), settings_as_owner(settings_file) as (config, user):
         kit, network = config.server_kit, Network.read(settings_file)
     if kit is not None and user is not None:
         require_delegated(kit, user)
     if kit is None or not os.access(kit, os.W_OK):
-        raise Failure(f"server_kit in {settings_file} is missing or another user's: run this as root")
+        raise MachineCommandError(
+            f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
+        )
     if find_owner(kit) is None:
         require_root_only(kit, recursive=True)
 
@@ -171,39 +175,39 @@ def renew(settings_file: Path) -> datetime:
         return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
 
     def sign() -> tuple[bytes, str]:
-        authority = _ca_folder(settings_file)
+        ca_folder = _ca_folder(settings_file)
         if network.admin_kit is not None:
             provision.issue_kit(
-                authority, network.name, provision.admin_name(network.name), network.admin_kit
+                ca_folder, network.name, provision.admin_name(network.name), network.admin_kit
             )
-        return _sign_request(authority, *asked)
+        return _sign_request(ca_folder, *csr)
 
     def install_certificate() -> datetime:
         file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
-        file.write_bytes(answer)
+        file.write_bytes(signed)
         return provision.install_kit(file.parent, file, fingerprint, kit).certificate().valid_until
 
-    asked = run_as_owner(kit, tuple[str, bytes, str], create_request)
-    answer, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
+    csr = run_as_owner(kit, tuple[str, bytes, str], create_request)
+    signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
     return run_as_owner(kit, datetime, install_certificate)
 
 
-def _sign_request(authority: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+def _sign_request(ca_folder: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
     with tempfile.TemporaryDirectory() as folder:
-        asked, answer = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
-        asked.write_bytes(request)
+        csr, signed = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
+        csr.write_bytes(request)
         try:
-            provision.sign_request(authority, asked, name, fingerprint, answer)
+            provision.sign_request(ca_folder, csr, name, fingerprint, signed)
         except InvalidInputError as error:
-            raise Failure(str(error).replace(str(asked), "the request")) from error
-        return answer.read_bytes(), provision.read_ca_fingerprint(authority)
+            raise MachineCommandError(str(error).replace(str(csr), "the request")) from error
+        return signed.read_bytes(), provision.read_ca_fingerprint(ca_folder)
 
 
 def _ca_folder(settings_file: Path) -> Path:
-    with _as_failures():
+    with _translate_node_errors():
         folder = NodeConfig.load(settings_file).ca_folder
     if folder is None:
-        raise Failure(f"{settings_file} names no ca_folder")
+        raise MachineCommandError(f"{settings_file} does not set ca_folder")
     return folder
 
 
@@ -254,24 +258,24 @@ def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any
         NodeConfig.model_validate(settings | {"address": ZERO_ADDRESS})
         Network.model_validate(network)
     except ValidationError as error:
-        raise Failure(describe_validation_error(error, "the settings")) from None
+        raise MachineCommandError(describe_validation_error(error, "the settings")) from None
     return settings, network
 
 
 def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
-    authority = folder / CA_FOLDER
-    authority.parent.mkdir(exist_ok=True)
-    authority.parent.chmod(0o711)
-    if not authority.exists():
-        provision.create_ca(authority, network, host, port)
-    if (existing := provision.read_server_address(authority)) != (host, port):
-        raise Failure(
-            f"{authority} was made for the server {existing[0]}:{existing[1]}: say that, or remove {authority.parent}"
+    ca_folder = folder / CA_FOLDER
+    ca_folder.parent.mkdir(exist_ok=True)
+    ca_folder.parent.chmod(0o711)
+    if not ca_folder.exists():
+        provision.create_ca(ca_folder, network, host, port)
+    if (existing := provision.read_server_address(ca_folder)) != (host, port):
+        raise MachineCommandError(
+            f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: give that host and port, or remove {ca_folder.parent}"
         )
     for name, kit in ((host, SERVER_KIT), (provision.admin_name(network), ADMIN_KIT)):
         (folder / kit).mkdir(mode=0o700, exist_ok=True)
         if not (folder / kit / "startup").exists():
-            provision.issue_kit(authority, network, name, folder / kit)
+            provision.issue_kit(ca_folder, network, name, folder / kit)
 
 
 def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None:
@@ -294,12 +298,12 @@ def _server_fingerprint(config: NodeConfig) -> str:
 
 
 @contextmanager
-def _as_failures() -> Iterator[None]:
+def _translate_node_errors() -> Iterator[None]:
     try:
         yield
     except ChainUnavailableError as error:
-        raise Failure(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
+        raise MachineCommandError(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
     except TierGlobalError as error:
-        raise Failure(
+        raise MachineCommandError(
             str(error), ExitCode.BAD_INPUT if isinstance(error, SetupError) else ExitCode.REFUSED
         ) from error

@@ -13,13 +13,13 @@ def render_page() -> str:
     return f"""\
 # The settings of a node and of a hospital
 
-`make tables` writes this page from the code. [`init`](deploy-network.md) writes the files.
-Relative paths start at the file's folder.
+`make tables` generates this page from the code. [`init`](deploy-network.md) writes the files.
+Relative paths are resolved against the file's folder.
 
 ## node.toml
 
 {render_reference(NodeConfig)}
-### Its table `[network]`
+### The `[network]` table
 
 {render_reference(Network)}
 ## hospital.toml

@@ -14,21 +14,21 @@ from tier_local.provisioning.hospital import HospitalSettings
 _COLLEGIUM = Path(sys.executable).with_name("collegium")
 
 
-def render_node_units(settings_file: Path, server_kit: Path | None, authority: Path | None) -> dict[str, str]:
+def render_node_units(settings_file: Path, server_kit: Path | None, ca_folder: Path | None) -> dict[str, str]:
     """Return a node's units by file name. The node's unit starts and stops the server's.
 
     Args:
         settings_file: The path of ``node.toml``.
         server_kit: The NVFlare server's kit, which may belong to another user; None if there is no server.
-        authority: The CA's folder, which is hidden from the node.
+        ca_folder: The CA's folder, which is hidden from the node.
     """
     start = [_COLLEGIUM, "node", "start", "--config", settings_file, "--only=signer", "--only=supernode"]
     service_directives = [
         render_paths_directive("ReadOnlyPaths", [settings_file]),
         # "-" ignores missing paths: the CA may be kept offline.
-        render_paths_directive("InaccessiblePaths", filter(None, [authority, server_kit]), "-"),
+        render_paths_directive("InaccessiblePaths", filter(None, [ca_folder, server_kit]), "-"),
         *NO_GPU_DIRECTIVES,
-        "# A hub can send more than fits into memory.",
+        "# A malicious hub can send more data than fits in memory.",
         "MemoryMax=80%",
     ]
     wants = ["Wants=collegium-server.service"] if server_kit else []

@@ -49,10 +49,10 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
     relayer = chain.read_relayer_address(hub.settings)
     (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
     hub.anvil.ask("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
-    assert len(hub.done(*INIT)["made"]) == 1
+    assert len(hub.done(*INIT)["created"]) == 1
     assert hub.settings.deployment().min_phase_s == 600
     before = files_of(hub)
-    assert hub.done(*INIT, *options)["made"] == []
+    assert hub.done(*INIT, *options)["created"] == []
     assert "another rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")
     assert files_of(hub) == before
     hub.anvil.give_gas(relayer)
@@ -60,7 +60,7 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
 
     admin = hub.settings.token_folder / "admin"
     admin.unlink()
-    assert hub.done(*INIT)["made"] == [f"the admin's token: {admin}"]
+    assert hub.done(*INIT)["created"] == [f"the admin's token: {admin}"]
     hub.settings.relayer_key().unlink()
     assert "from the keys' backup" in hub.refused(2, *INIT)
 

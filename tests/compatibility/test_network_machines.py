@@ -232,7 +232,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
         "--fingerprint",
         asked["fingerprint"],
     )
-    shutil.move(terminal.of(made_at / "node").data(*certify)["answer"], asked["answer"])
+    shutil.move(terminal.of(made_at / "node").data(*certify)["signed_file"], asked["signed_file"])
 
     made_at.rename(carried)
     at_node, at_site = terminal.of(carried / "node"), terminal.of(carried / "site" / "hospital.toml")
@@ -352,7 +352,9 @@ def test_root_gives_each_part_a_user_of_its_own(
     machine.run("cp", asked["request"], tmp_path / "request.zip")
     certify = ("node", "certify", "nord", "--request", tmp_path / "request.zip")
     machine.run(
-        "cp", machine.data(*certify, "--fingerprint", asked["fingerprint"])["answer"], asked["answer"]
+        "cp",
+        machine.data(*certify, "--fingerprint", asked["fingerprint"])["signed_file"],
+        asked["signed_file"],
     )
     assert "the site's user cannot read it" in machine.says("hospital", "start", exit_code=2)
     files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"

@@ -204,7 +204,7 @@ def withdraw(
     """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
     with handle_errors(as_json):
         from collegium.client.api import Client
-        from tier_global.cli.withdrawal import resolve_round
+        from tier_global.cli.withdrawal import format_withdrawal, resolve_round
         from tier_global.node.factory import build_hub_transport
 
         with (
@@ -213,7 +213,7 @@ def withdraw(
         ):
             number, first = resolve_round(hub, task, first_round)
             found = hub.report_withdrawal(settings.address, task=number, first_round=first, records=records)
-    print_result(found.model_dump(mode="json"), format_checks(found), as_json)
+    print_result(found.model_dump(mode="json"), format_withdrawal(found), as_json)
 
 
 def rotate(

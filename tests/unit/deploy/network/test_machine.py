@@ -9,7 +9,7 @@ import pytest
 
 from collegium.cli.exit_codes import ExitCode
 from deploy.network import machine
-from deploy.network.machine import Failure, run_as_owner
+from deploy.network.machine import MachineCommandError, run_as_owner
 from deploy.network.node_setup import NodeSummary
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
@@ -43,7 +43,7 @@ def test_a_failure_comes_back(tmp_path: Path) -> None:
     def work() -> None:
         raise InvalidInputError("no such hospital")
 
-    with pytest.raises(Failure, match="no such hospital") as failed:
+    with pytest.raises(MachineCommandError, match="no such hospital") as failed:
         run_as_owner(tmp_path, type(None), work)
     assert failed.value.exit_code is ExitCode.BAD_INPUT
 
@@ -53,6 +53,6 @@ def test_no_result_runs_code_at_root(tmp_path: Path) -> None:
         def __reduce__(self) -> tuple[Any, ...]:
             return os.mkdir, (tmp_path / "ran",)
 
-    with pytest.raises(Failure, match="broke off"):
+    with pytest.raises(MachineCommandError, match="broke off"):
         run_as_owner(tmp_path, object, Hostile)
     assert not (tmp_path / "ran").exists()
