@@ -28,7 +28,7 @@ class BundleRefusedError(TierGlobalError):
     """
 
     def __init__(self, digest: str, allowed: Collection[str]) -> None:
-        super().__init__(f"a bundle came with SHA-256 {digest}; allowed here: {', '.join(allowed)}")
+        super().__init__(f"app bundle {digest} is not allowed; allowed bundles: {', '.join(allowed)}")
         self.digest = digest
 
 

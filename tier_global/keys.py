@@ -46,7 +46,9 @@ def read_key(path: Path, wallet: str | None = None) -> SigningKey:
     except key_file.ChainKeyError as error:
         raise UnsafeKeyFileError(str(error)) from error
     except ValueError:
-        raise UnsafeKeyFileError(f"the key file {path} holds a number that is no private key") from None
+        raise UnsafeKeyFileError(
+            f"the key file {path} does not contain a valid secp256k1 private key"
+        ) from None
 
 
 def require_private(path: Path) -> None:
@@ -73,5 +75,5 @@ def create_key(path: Path) -> SigningKey:
     try:
         write_private(path, key.reveal(), overwrite=False)
     except FileExistsError as error:
-        raise UnsafeKeyFileError(f"{path} exists already; a key is never overwritten") from error
+        raise UnsafeKeyFileError(f"{path} already exists; a key is never overwritten") from error
     return key

@@ -52,6 +52,7 @@ class Indexer:
         clock: Time source.
         first_block: The block in which the contracts were deployed.
         confirmations: Number of later blocks after which a block is final.
+        until: If set, indexing stops at this block instead of the head.
     """
 
     database: Database
@@ -60,7 +61,6 @@ class Indexer:
     first_block: int
     confirmations: int
     until: Block | None = None
-    """If set, indexing stops at this block instead of the head."""
     _lower_since_unix_s: int | None = field(default=None, init=False)
 
     def run_once(self) -> bool:
@@ -104,7 +104,7 @@ class Indexer:
         """
         head = self.until or self.reader.head()
         self._lower_since_unix_s = None
-        logger.warning("building the projection again from block %d", self.first_block)
+        logger.warning("rebuilding the projection from block %d", self.first_block)
         with self.database.read() as unit:
             settled = {
                 intent.block_number for intent in unit[OutboxRepository].settled_from_block(self.first_block)
@@ -184,17 +184,17 @@ class Indexer:
         self._lower_since_unix_s = None
         fork = self._fork(last)
         if fork is None:
-            logger.error("the chain was reorganised below all blocks whose hashes are kept")
+            logger.error("the chain reorganisation is deeper than the stored block hashes")
             self.rebuild()
             return
         depth = last.number - fork.number
-        logger.warning("the chain was reorganised: %d blocks after block %d left it", depth, fork.number)
+        logger.warning("the chain was reorganised: %d blocks after block %d were removed", depth, fork.number)
         batches = list(self._read(fork, head))
         with self.database.write() as unit:
             if unit[ProjectionRepository].last_block() != last:
                 raise ChainError("another worker indexed the same blocks")
             if fork.number < (unit[ProjectionRepository].final_block() or 0):
-                logger.error("blocks that counted as final left the chain: the confirmations are too few")
+                logger.error("a reorganisation removed final blocks; raise the setting `confirmations`")
             unit[ProjectionRepository].rewind(fork.number)
             self._reopen(unit, fork.number + 1, batches, head)
             for batch in batches:
@@ -270,7 +270,7 @@ def _deduplicate(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:
         log = (indexed.transaction_hash, indexed.block_hash, indexed.log_index)
         if by_log.setdefault(log, indexed) != indexed:
             place = f"log {indexed.log_index} of block {indexed.block_number}"
-            raise ChainError(f"{place} was delivered with two meanings")
+            raise ChainError(f"the RPC endpoint returned conflicting versions of {place}")
     return sorted(by_log.values(), key=lambda each: (each.block_number, each.log_index))
 
 

@@ -105,16 +105,16 @@ class Worker:
                 failures = 0
                 self.metrics.record_success()
             except LeaseLostError:
-                logger.warning("another worker has taken the lease: this one stops what it was at")
+                logger.warning("another worker has taken the lease; this one is now on standby")
             except (ChainError, DatabaseUnavailableError) as error:
                 failures += 1
                 self.metrics.record_failure()
-                logger.warning("trying again: %s", error)
+                logger.warning("iteration failed and will be retried: %s", error)
             except Exception:
                 # Exiting would stop every round. Retrying is safe because each step is one transaction.
                 failures += 1
                 self.metrics.record_failure()
-                logger.exception("trying again after an unexpected error")
+                logger.exception("iteration failed with an unexpected error and will be retried")
             stop.wait(backoff_delay_s(failures, 2 * self.poll_s, _MAX_BACKOFF_S) if failures else interval_s)
         if self.coordinators is not None:
             self.coordinators.close()
@@ -131,7 +131,7 @@ class Worker:
             Whether the reconciler queued a call, in which case the next iteration should follow soon.
 
         Raises:
-            LeaseLost: Another worker took the lease meanwhile; nothing was written after that.
+            LeaseLostError: Another worker took the lease meanwhile; nothing was written after that.
         """
         self._is_standby = self.lease is not None and not self.lease.hold()
         if self._is_standby:
@@ -181,7 +181,7 @@ def build_worker(settings: Settings) -> Worker:
 
     Raises:
         SettingsError: A required setting is missing or invalid.
-        InvalidDeployment: The deployment file is invalid.
+        InvalidDeploymentError: The deployment file is invalid.
         ChainKeyError: The relayer's key cannot be read.
     """
     deployment, endpoints = settings.deployment(), EndpointPool(settings.chain_rpc_urls())
@@ -270,7 +270,7 @@ def _coordinators(
     settings: Settings, database: Database, clock: Clock, lease: WorkerLease
 ) -> CoordinatorRuns | None:
     if settings.flower_home is None:
-        logger.warning("no coordinators are started here: flower_home is not set")
+        logger.warning("flower_home is not set, so this worker starts no round coordinators")
         return None
     runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
     return CoordinatorRuns(database, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)

@@ -24,13 +24,16 @@ class WorkerMetrics:
     def __init__(self, database: Database, reader: ChainReader) -> None:
         self.registry = CollectorRegistry()
         self._iterations = Counter(
-            "collegium_worker_iterations", "Turns of the worker's loop.", ("outcome",), registry=self.registry
+            "collegium_worker_iterations",
+            "Iterations of the worker's loop.",
+            ("outcome",),
+            registry=self.registry,
         )
         for outcome in ("done", "failed"):
             self._iterations.labels(outcome)
         self._success = Gauge(
             "collegium_worker_last_success_timestamp_seconds",
-            "When the worker last ended a turn without an error.",
+            "When the worker last finished an iteration without an error.",
             registry=self.registry,
         )
         ProcessCollector(registry=self.registry)
@@ -63,9 +66,9 @@ class _ChainCollector(Collector):
         try:
             head = self._reader.head().number
         except ChainError:
-            yield GaugeMetricFamily("collegium_chain_up", "Whether the chain answers.", value=0)
+            yield GaugeMetricFamily("collegium_chain_up", "Whether the RPC endpoint responds.", value=0)
             return
-        yield GaugeMetricFamily("collegium_chain_up", "Whether the chain answers.", value=1)
+        yield GaugeMetricFamily("collegium_chain_up", "Whether the RPC endpoint responds.", value=1)
         yield GaugeMetricFamily("collegium_chain_head_block", "The chain's newest block.", value=head)
         try:
             with self._database.read() as unit:

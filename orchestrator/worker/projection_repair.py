@@ -52,14 +52,14 @@ class ProjectionRepair:
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read.
-            Conflict: The projection kept changing, so no consistent comparison was possible.
+            ConflictError: The projection kept changing, so no consistent comparison was possible.
         """
         for _ in range(_MAX_ATTEMPTS):
             last = _last_block(self.database)
             until = self.replica.reader.head() if last is None else self.replica.block_at(last.number)
             if last is not None and (until is None or until.hash != last.hash):
                 on_chain = None if until is None else until.hash
-                return f"chain_cursor, id 1: hash is {last.hash!r}, and {on_chain!r} by the chain", last
+                return f"chain_cursor, id 1: hash is {last.hash!r}, but {on_chain!r} on chain", last
             assert until is not None, "the head is a block"
             self.replica.follow(until)
             with self.database.read() as stored:
@@ -69,7 +69,7 @@ class ProjectionRepair:
                             stored[ProjectionRepository].rows(), unit[ProjectionRepository].rows()
                         ), until
         raise ConflictError(
-            "the projection moves on faster than the chain can be read here; ask again",
+            "the projection changed too quickly to be compared with the chain; try again",
             code="projection_moves",
         )
 
@@ -85,7 +85,7 @@ class ProjectionRepair:
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read.
-            LeaseLost: The worker took the lease back; nothing was changed.
+            LeaseLostError: The worker took the lease back; nothing was changed.
         """
         if (last := self._last_block_on_chain()) is not None:
             self.replica.follow(last)
@@ -103,7 +103,7 @@ class ProjectionRepair:
                     stored[ProjectionRepository].replace(unit[ProjectionRepository].rows())
             found = _last_block(self.database)
         if found is None:
-            raise ChainError("the chain has no block of the deployment yet")
+            raise ChainError("the chain has not reached the deployment block yet")
         return found
 
     def _last_block_on_chain(self) -> Block | None:

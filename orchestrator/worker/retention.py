@@ -57,7 +57,7 @@ class RetentionService:
             self.artifacts.put_back()
         if last is None or last.timestamp_unix_s < now_unix_s - _NEWEST_BLOCK_S:
             # A projection that is still being rebuilt lacks references that the chain has.
-            logger.info("artifacts are not swept: no block of the last 24 hours was read")
+            logger.info("skipping artifact cleanup: no block from the last 24 hours is indexed")
             return []
         self.artifacts.remove_parts(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
         before_unix_s = now_unix_s - self.retention_s
@@ -65,7 +65,7 @@ class RetentionService:
             each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_referenced(each)
         ]
         if removed := [digest for digest in old if self._remove(digest, before_unix_s)]:
-            logger.info("removed %d artifacts that nothing names", len(removed))
+            logger.info("deleted %d unreferenced artifacts", len(removed))
         return removed
 
     def _is_referenced(self, digest: str) -> bool:

@@ -30,7 +30,7 @@ from orchestrator.settings import Settings
 from orchestrator.worker import loop as worker
 
 _WRITE = re.compile(r"\s*(?:INSERT INTO|UPDATE|DELETE FROM)\s+\"?(\w+)", re.IGNORECASE)
-_NOT_COUNTED = re.compile("lease|witness")
+_NOT_COUNTED = re.compile("lease|rpc_endpoint_health")
 """A worker renews its lease and looks at the chain's nodes as time passes; those are no steps of a round."""
 LONGEST_PAUSE_S = 0.1
 """Of a worker whose turn failed. In life it is longer; a test has more failures than time."""
@@ -177,7 +177,7 @@ def run_worker(
     """
     _write_into(folder / "worker.log")
     move_clock(clock_offset_s)
-    worker._LONGEST_PAUSE_S = LONGEST_PAUSE_S
+    worker._MAX_BACKOFF_S = LONGEST_PAUSE_S
     if rpc_timeout_s is not None:
         for name in ("open_reader", "open_lane"):
             setattr(worker, name, partial(getattr(worker, name), timeout_s=rpc_timeout_s))

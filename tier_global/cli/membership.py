@@ -219,7 +219,7 @@ class Member:
         domain = deployment.tasks_domain if contract == "Tasks" else deployment.registry_domain
         signature = message.sign(domain, key.reveal())
         if isinstance(self.relayer, HttpHub):
-            self.relayer.hand_in(message, signature)
+            self.relayer.submit(message, signature)
             return
         data = encode_function(contract, function, message, signature)
         try:

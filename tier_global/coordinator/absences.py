@@ -68,7 +68,7 @@ class AbsenceReporter:
         try:
             self._hub.report_absences(view.task, view.round, view.phase, notes)
         except (HubRejectedError, HubUnavailableError) as error:
-            log.warning("who is missing could not be told: %s", error)
+            log.warning("cannot report absent nodes to the hub: %s", error)
         else:
             self._reported = found
 

@@ -64,11 +64,11 @@ class AggregatePublisher:
                 self._files.upload(self._unstored[0])
                 log.info("the aggregate %s is stored", self._unstored.pop(0))
         except (HubError, OSError) as error:
-            log.warning("the aggregate is not stored yet: %s", error)
+            log.warning("cannot store the aggregate yet: %s", error)
             self._failures.record_failure(None, max_s=_MAX_BACKOFF_S)
             return False
         except ProtocolError as violation:
-            log.error("the aggregate cannot be made: %s", violation)
+            log.error("cannot compute the aggregate: %s", violation)
             self._parent_digest, self._aggregated_proposals = (
                 view.parent_digest,
                 _accepted(view) if is_tallied else [],

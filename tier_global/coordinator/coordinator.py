@@ -163,8 +163,8 @@ class Coordinator:
 
         Raises:
             RoundOverdueError: A phase is long past its deadline and nobody advances the round.
-            HubUnavailable: The hub was unreachable for too long.
-            HubRefused: The hub does not know the round or denies access to it.
+            HubUnavailableError: The hub was unreachable for too long.
+            HubRejectedError: The hub does not know the round or denies access to it.
         """
         seen_s = in_time_s = entered_s = self._clock.monotonic_s()
         phase: Phase | None = None
@@ -190,7 +190,7 @@ class Coordinator:
                     in_time_s = now_s
                 elif now_s - in_time_s > STALL_TIMEOUT_S:
                     raise RoundOverdueError(
-                        f"phase {view.phase.label} should be over, and nobody moves the round on"
+                        f"phase {view.phase.label} is overdue and the round is not being advanced"
                     )
                 self._tick(view)
             except HubUnavailableError as error:
@@ -205,7 +205,7 @@ class Coordinator:
         if before is not None and (
             view.phase < before[0] or (view.phase == before[0] and view.context != before[1])
         ):
-            log.warning("the chain was reorganised: the nodes are asked again")
+            log.warning("the chain was reorganised; repeating the requests to all nodes")
             self._relay.reset()
             self._given_up.clear()
             self._grants.clear()
@@ -261,11 +261,11 @@ class Coordinator:
             try:
                 request = self._build_request(stage, node)
             except HubRejectedError as refusal:
-                log.warning("%s: there is no grant for %s: %s", stage, node, refusal)
+                log.warning("%s: cannot get a grant for %s: %s", stage, node, refusal)
                 self._back_off((node, stage))
                 continue
             if message_id := self._mailbox.send(request, connection):
-                log.info("%s: asked %s", stage, node)
+                log.info("%s: request sent to %s", stage, node)
                 self._last_sent_s[node, stage] = now_s = self._clock.monotonic_s()
                 self._waiting[message_id] = _PendingRequest(node, stage, connection, now_s)
 
@@ -316,11 +316,13 @@ class Coordinator:
                 log.warning("%s: %s refused (%s): %s", pending.stage, pending.node, code, reason)
                 self._handle_refusal(key, code)
             case reply if get_sender(reply) != pending.node and self._roster.drop_unverified(pending.node):
-                log.warning("%s: another node than %s answered", pending.stage, pending.node)
+                log.warning("%s: the reply for %s came from a different node", pending.stage, pending.node)
             case reply if reply.stage == pending.stage:
                 self._relay.add(NodeReply(pending.node, pending.stage, reply))
             case reply:
-                log.warning("%s: %s answered with %s", pending.stage, pending.node, reply.stage)
+                log.warning(
+                    "%s: %s replied with the wrong stage: %s", pending.stage, pending.node, reply.stage
+                )
                 self._given_up.add(key)
 
     def _handle_refusal(self, key: tuple[str, Stage], code: str) -> None:
@@ -361,7 +363,7 @@ class Coordinator:
     def _write_journal(self, pending: _PendingRequest, delivery: Delivery) -> None:
         reply = delivery.reply
         seconds = self._clock.monotonic_s() - pending.sent_s
-        log.info("%s: %s answered after %.1f s", pending.stage, pending.node, seconds)
+        log.info("%s: %s replied after %.1f s", pending.stage, pending.node, seconds)
         self._journal.write(
             JournalEntry(
                 task=self._task,

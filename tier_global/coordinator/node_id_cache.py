@@ -39,11 +39,11 @@ class FileNodeIdCache:
         except FileNotFoundError:
             return {}
         except (OSError, ValueError, AttributeError) as error:
-            log.warning("the list of known connections cannot be read: %s", error)
+            log.warning("the node ID cache cannot be read: %s", error)
             return {}
 
     def write(self, nodes_by_connection: Mapping[int, str]) -> None:
         try:
             atomic_write(self._path, json.dumps(nodes_by_connection).encode(), is_private=True)
         except OSError as error:
-            log.warning("the list of known connections cannot be written: %s", error)
+            log.warning("the node ID cache cannot be written: %s", error)

@@ -103,16 +103,16 @@ class Relay:
         for entry in waiting:
             key = entry.node, entry.stage
             if entry.stage is Stage.OPEN and any(each.node == entry.node for each in view.proposals):
-                log.info("open: the seal of %s was opened meanwhile", entry.node)
+                log.info("open: the seal of %s is already open", entry.node)
             elif view.phase > STAGE_PHASES[entry.stage]:
-                log.warning("%s: the answer of %s came too late", entry.stage, entry.node)
+                log.warning("%s: the reply of %s arrived too late", entry.stage, entry.node)
             elif view.phase < STAGE_PHASES[entry.stage] or not self._backoff.is_ready(key):
                 self._waiting.append(entry)
             else:
                 try:
                     self._submit_one(entry, view)
                 except HubUnavailableError as error:
-                    log.warning("%s: the answer of %s has to wait: %s", entry.stage, entry.node, error)
+                    log.warning("%s: cannot submit the reply of %s yet: %s", entry.stage, entry.node, error)
                     self._backoff.record_failure(key, max_s=MAX_BACKOFF_S)
                     self._waiting.append(entry)
 
@@ -141,7 +141,7 @@ class Relay:
             self._check(entry, view)
             self._send(entry.reply)
         except (ProtocolError, HubRejectedError) as refusal:
-            log.warning("%s: the answer of %s is refused (%s): %s", stage, node, refusal.code, refusal)
+            log.warning("%s: the reply of %s was refused (%s): %s", stage, node, refusal.code, refusal)
             if refusal.code in _STALE_STATE_CODES:
                 # Request a new reply, after a backoff in case that never helps.
                 self._backoff.record_failure((node, stage))
@@ -149,7 +149,7 @@ class Relay:
                 self._refused.add((node, stage))
             self._absences.record(node, STAGE_PHASES[stage], AbsenceReason.REPLY_REJECTED)
         else:
-            log.info("%s: the answer of %s is handed in", stage, node)
+            log.info("%s: the reply of %s was submitted", stage, node)
             self._submitted[node, stage] = (entry, self._clock.monotonic_s())
 
     def _check(self, entry: NodeReply, view: RoundResponse) -> None:
@@ -157,7 +157,7 @@ class Relay:
             raise HubRejectedError(f"{entry.node} is not a node", 404, "unknown_node")
         signed = check_reply(entry.reply, entry.node, view, self._domain)
         if signed is not None and not self._signers.has_signed(entry.node, *signed):
-            raise InvalidMessageError(f"the signature is not by the signing key of {entry.node}")
+            raise InvalidMessageError(f"the signature does not match the signing key of {entry.node}")
 
     def _send(self, reply: Reply) -> None:
         match reply:

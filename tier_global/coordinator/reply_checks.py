@@ -38,7 +38,7 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
             _check_message(reply.proposal, node, view)
             if reply.opening.proposal(view.parent_digest) != reply.proposal:
                 raise InvalidMessageError(
-                    f"the seal of {node} is not that of its opening and the round's parent"
+                    f"the seal of {node} does not match its opening and the round's parent"
                 )
             _check_opening(reply.opening, view)
             return reply.proposal.digest(domain), reply.signature
@@ -53,29 +53,29 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
             _check_message(reply.reveal, node, view)
             if len(reply.reveal.scores_micronats) != len(view.proposals):
                 raise InvalidMessageError(
-                    f"a reveal has one score for each of {len(view.proposals)} proposals"
+                    f"a reveal needs one score for each of {len(view.proposals)} proposals"
                 )
             return None
         case AttestReply():
             _check_message(reply.attestation, node, view)
             return reply.attestation.digest(domain), reply.signature
         case _:
-            raise InvalidMessageError(f"a reply of kind {reply.stage} holds no message")
+            raise InvalidMessageError(f"a reply of kind {reply.stage} contains no round message")
 
 
 def _check_message(
     message: Proposal | Opening | Commit | Reveal | Attestation, node: str, view: RoundResponse
 ) -> None:
     if message.node != node:
-        raise InvalidMessageError(f"{node} answers with a message of {message.node}")
+        raise InvalidMessageError(f"{node} replied with a message of {message.node}")
     if (message.task, message.round) != (view.task, view.round):
         raise InvalidMessageError(f"the message is for round {message.round} of task {message.task}")
     if message.context != view.context:
-        raise WrongContextError("the message's context is not the round's")
+        raise WrongContextError("the message's context differs from the round's")
     if node not in (view.proposers if isinstance(message, Proposal | Opening) else view.voters):
-        raise InvalidMessageError(f"{node} was not drawn for this")
+        raise InvalidMessageError(f"{node} was not drawn for this role")
 
 
 def _check_opening(opening: Opening, view: RoundResponse) -> None:
     if opening.adapter_digest == view.parent_digest:
-        raise UnchangedAdapterError(f"{opening.node} proposes the parent itself")
+        raise UnchangedAdapterError(f"{opening.node} proposes the unchanged parent")

@@ -104,8 +104,8 @@ class Roster:
             return None
         reply = delivery.reply
         if not isinstance(reply, IdentifyReply):
-            what = delivery.failure if reply is None else f"it answers with {reply.stage}"
-            log.warning("identify: a node did not say who it is: %s", what)
+            what = delivery.failure if reply is None else f"it replied with {reply.stage}"
+            log.warning("identify: a node failed to identify itself: %s", what)
             self._failures.record_failure(pending.connection)
             return None
         try:
@@ -116,14 +116,14 @@ class Roster:
             return None
         if not self._may_be(pending.connection, reply.node):
             log.warning(
-                "identify: a node says that it is %s, and its Flower key is registered for %s",
+                "identify: a node claims to be %s, but its Flower key is registered for %s",
                 reply.node,
                 self._registered.get(pending.connection) or "nobody",
             )
             self._impostors.add(pending.connection)
             return None
         if not is_the_node:
-            log.warning("identify: a node says that it is %s, and its signature does not", reply.node)
+            log.warning("identify: a node claims to be %s, but its signature is invalid", reply.node)
             self._impostors.add(pending.connection)
             return None
         self._verified.add(pending.connection)

@@ -13,7 +13,7 @@ from contracts.protocol.signatures import recover_signer
 
 
 class SignerDirectory(Protocol):
-    """Source of the nodes' signing keys. Every method may raise HubUnavailable or HubRefused."""
+    """Source of the nodes' signing keys. Every method may raise HubUnavailableError or HubRejectedError."""
 
     def signers(self) -> Mapping[str, str]:
         """Return the address of the signing key for each node address."""

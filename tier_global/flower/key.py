@@ -33,7 +33,9 @@ def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
     try:
         key = serialization.load_ssh_private_key(file.read_bytes(), password=None).public_key()
     except (ValueError, TypeError):
-        raise UnsafeKeyFileError(f"{file} is no Flower key: put back the one that `node init` made") from None
+        raise UnsafeKeyFileError(
+            f"{file} is not a Flower key; restore the one created by `collegium node init`"
+        ) from None
     if as_pem:
         return key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     return key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)

@@ -51,10 +51,10 @@ def decode_reply(records: RecordDict) -> Reply:
 def _decode(records: RecordDict, adapter: TypeAdapter[Message]) -> Message:
     config = records.get(_MESSAGE)
     if len(records) != 1 or not isinstance(config, ConfigRecord) or config.keys() != {_JSON}:
-        raise MalformedMessageError("a message is one ConfigRecord with one text")
+        raise MalformedMessageError("a message must be one ConfigRecord with one string")
     text = config[_JSON]
     if not isinstance(text, str) or len(text) > MAX_TEXT_BYTES:
-        raise MalformedMessageError(f"the message is no text of at most {MAX_TEXT_BYTES} bytes")
+        raise MalformedMessageError(f"the message must be a string of at most {MAX_TEXT_BYTES} bytes")
     try:
         return adapter.validate_json(text)
     except ValidationError as error:

@@ -81,7 +81,7 @@ class RegisteredNodesMiddleware:
         )
         if self._last_logged_minute.get(node_id) != minute:
             self._last_logged_minute[node_id] = minute
-            logging.getLogger("flwr").warning("by a request in its name, %s", description)
+            logging.getLogger("flwr").warning("according to an unverified request, %s", description)
         return description
 
 
@@ -156,7 +156,9 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
         if request.url.path == _RECEIPT_PATH:
             store = request.app.state.linkstate_factory.state().object_store
             if not is_valid_receipt(await request.body(), store):
-                return JSONResponse({"detail": "no node has received this"}, HTTPStatus.BAD_REQUEST)
+                return JSONResponse(
+                    {"detail": "no node can have received this message"}, HTTPStatus.BAD_REQUEST
+                )
         return await self._forward(request, call_next)
 
     async def _announce(self, request: Request, body: bytes, call_next: RequestResponseEndpoint) -> Response:
@@ -174,7 +176,7 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
         failed = response.status_code == HTTPStatus.INTERNAL_SERVER_ERROR
         if failed and request.url.path.startswith(_FLEET_PREFIX):
             # Flower responds with 500 to every malformed request.
-            return JSONResponse({"detail": "Flower cannot do this"}, HTTPStatus.BAD_REQUEST)
+            return JSONResponse({"detail": "Flower could not process the request"}, HTTPStatus.BAD_REQUEST)
         return response
 
 
@@ -207,15 +209,15 @@ def validate_announcement(body: bytes, store: HardenedObjectStore) -> str | None
     try:
         request = PushMessagesRequest.FromString(body)
     except DecodeError:
-        return "not a request of Flower's"
+        return "the body is not a PushMessagesRequest"
     if len(request.messages_list) != 1 or len(request.message_object_trees) != 1:
-        return "an answer is one message"
+        return "a request must announce exactly one message"
     reply, tree = request.messages_list[0].metadata, request.message_object_trees[0]
     if not reply.reply_to_message_id or reply.src_node_id != request.node.node_id:
-        return "a node sends answers, in its own name"
+        return "a node may send only replies, with its own ID as src_node_id"
     if tree.object_id != reply.message_id or store.is_hub_owned(tree.object_id):
-        return "an answer has a name of its own, and stands above its pieces"
+        return "a reply's message_id must be the root of its object tree and must not belong to the hub"
     # Flower sums these, and `flwr list` cannot display infinity. A clock adjustment stays below the limit.
     if not all(abs(seconds) < _MAX_SECONDS for seconds in request.clientapp_runtime_list):
-        return "no answer takes so long"
+        return "clientapp_runtime_list contains an implausible duration"
     return None

@@ -48,7 +48,7 @@ class PersistentNodeState(InMemoryLinkState):
                 known = json.loads(file.read_bytes())
                 super().create_node(**known | {"public_key": known["public_key"].encode()})
             except (OSError, ValueError, TypeError, LookupError) as error:
-                log.error("a registered node cannot be read, and has to be registered again: %s", error)
+                log.error("cannot read a node's registration; register the node again: %s", error)
 
     def create_node(
         self,

@@ -93,7 +93,7 @@ class HardenedObjectStore(InMemoryObjectStore):
             announced = self._quotas.get(object_id, {}).values()
             with_room = [quota for quota in announced if quota.left_bytes >= size_bytes]
             if announced and not with_room:
-                raise ValueError(f"an answer has at most {MAX_MESSAGE_BYTES} bytes")
+                raise ValueError(f"a reply may have at most {MAX_MESSAGE_BYTES} bytes")
             super().put(object_id, object_content)
             if with_room:
                 with_room[0].left_bytes -= size_bytes

@@ -79,7 +79,7 @@ class ReplyFetcher:
             SetupError: The grid is not connected to a SuperLink.
         """
         if not isinstance(grid, HttpGrid):
-            raise SetupError("the coordinator runs at a SuperLink, not in a simulation")
+            raise SetupError("the coordinator needs a SuperLink and cannot run in Flower's simulation")
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
     def collect(self, request_ids: Collection[str]) -> dict[str, ReplyOrError]:
@@ -93,7 +93,7 @@ class ReplyFetcher:
                 try:
                     self._take_announced({request_id})
                 except httpx.HTTPStatusError:
-                    done[request_id] = MalformedMessageError("Flower does not know the message any more")
+                    done[request_id] = MalformedMessageError("the SuperLink no longer knows the message")
         for request_id, reply in list(self._partial.items()):
             try:
                 if not self._fetch(reply):
@@ -102,7 +102,7 @@ class ReplyFetcher:
             except MalformedMessageError as error:
                 done[request_id] = error
             except httpx.HTTPStatusError:
-                done[request_id] = MalformedMessageError("Flower does not give the answer out")
+                done[request_id] = MalformedMessageError("the SuperLink failed to return the reply")
             del self._partial[request_id]
             self._release(reply)
         return done
@@ -135,12 +135,12 @@ class ReplyFetcher:
                 PullObjectRequest(node=self._node, run_id=self._run_id, object_id=reply.missing[-1])
             )
             if not chunk.object_found:
-                raise MalformedMessageError("the node has announced an answer, and not sent the whole of it")
+                raise MalformedMessageError("the reply is incomplete: a chunk was never uploaded")
             if not chunk.object_available:
                 return False
             reply.received_bytes += len(chunk.object_content)
             if reply.received_bytes > MAX_MESSAGE_BYTES:
-                raise MalformedMessageError(f"the answer has more than {MAX_MESSAGE_BYTES} bytes")
+                raise MalformedMessageError(f"the reply has more than {MAX_MESSAGE_BYTES} bytes")
             reply.chunks[reply.missing.pop()] = chunk.object_content
         return True
 
@@ -150,13 +150,13 @@ def _inflate(reply: _PartialReply) -> Message:
         kinds = {get_object_head_values_from_object_content(chunk)[0] for chunk in reply.chunks.values()}
         if Array.__qualname__ in kinds:
             # An array can list one chunk thousands of times and exhaust memory when assembled.
-            raise MalformedMessageError("the answer holds an array")
+            raise MalformedMessageError("the reply contains an Array, which is not allowed")
         message = inflate_object_from_contents(reply.message, reply.chunks)
     except MalformedMessageError:
         raise
     except Exception as error:
         # Flower's deserializers raise arbitrary exceptions on malformed input.
-        raise MalformedMessageError(f"Flower cannot read the answer ({type(error).__name__})") from None
+        raise MalformedMessageError(f"Flower cannot read the reply ({type(error).__name__})") from None
     if not isinstance(message, Message):
-        raise MalformedMessageError("the answer is no message")
+        raise MalformedMessageError("the reply is not a Flower message")
     return message

@@ -127,7 +127,7 @@ def run_tasks(
         running = [process for process in running if process not in ended]
         for process in ended:
             if process.exitcode is not None and process.exitcode < 0:
-                log.warning("a process was killed (%s) while it answered", signal.Signals(-process.exitcode))
+                log.warning("a task's process was killed by signal %s", signal.Signals(-process.exitcode))
                 return
         token = _acquire_task(api, handler.task_types)
         if token is not None:
@@ -152,6 +152,6 @@ def _acquire_task(api: RuntimeHttpClient, task_types: Collection[TaskType]) -> s
     except httpx.TransportError:
         return None
     except httpx.HTTPStatusError as error:
-        log.warning("Flower's own API: %s", error)
+        log.warning("cannot claim a task from Flower's runtime API: %s", error)
         return None
     return response.token if response.HasField("task") and response.token else None

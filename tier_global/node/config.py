@@ -103,5 +103,5 @@ class NodeConfig(BaseModel):
     @model_validator(mode="after")
     def _key_needs_tls(self) -> Self:
         if self.flower_key_file is not None and not self.effective_superlink_url.startswith("https://"):
-            raise ValueError("flower_key_file needs a hub at https://")
+            raise ValueError("flower_key_file requires an https:// URL for the SuperLink")
         return self

@@ -117,7 +117,7 @@ def build_hub_transport(config: NodeConfig) -> httpx.BaseTransport | None:
     try:
         return Transport(ssl.create_default_context(cafile=config.hub_ca_file))
     except OSError as error:
-        raise SetupError(f"hub_ca_file in {config.file} names no file with certificates (PEM)") from error
+        raise SetupError(f"hub_ca_file in {config.file} is not a readable PEM certificate file") from error
 
 
 def open_node_database(config: NodeConfig) -> NodeDatabase:

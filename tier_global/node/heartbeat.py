@@ -37,7 +37,7 @@ def save_heartbeats(out: Path, folder: Path) -> None:
     except FileNotFoundError:
         pass
     except (OSError, ValidationError) as error:
-        log.warning("what the hospitals said of themselves is not kept: %s", type(error).__name__)
+        log.warning("cannot store the hospitals' heartbeats: %s", type(error).__name__)
 
 
 def load_heartbeat(folder: Path, site: str) -> SiteHeartbeat | None:

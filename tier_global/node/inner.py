@@ -112,7 +112,7 @@ class InnerProcess:
         try:
             adapter = (job.out / "adapter.safetensors").read_bytes()
         except OSError as error:
-            raise InnerJobError("the inner job left no adapter") from error
+            raise InnerJobError("the inner job produced no adapter") from error
         return TrainingResult(adapter=adapter, report=_read_report(job.out))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
@@ -136,7 +136,7 @@ class InnerProcess:
                     return NetworkPolicy.parse(file.read(_MAX_POLICY_BYTES))
             except (InnerJobError, OSError, ProtocolError) as error:
                 raise SetupError(
-                    f"the inner tier gives no policy of the network; {self._log_file} says why"
+                    f"the inner tier returned no network policy; see {self._log_file}"
                 ) from error
 
     def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
@@ -157,10 +157,10 @@ class InnerProcess:
                 self._run_command("check", arguments, out, self._clock.now_unix_s() + _CHECK_TIMEOUT_S)
                 return TypeAdapter(list[Check]).validate_json((out / "checks.json").read_bytes())
             except InnerJobError as error:
-                return [failed("hospitals", f"{error.detail}; the log is {self._log_file}")]
+                return [failed("hospitals", f"{error.detail}; see {self._log_file}")]
             except (OSError, ValidationError) as error:
                 return [
-                    failed("hospitals", f"the inner tier gives no answer: {sanitize_excerpt(str(error))}")
+                    failed("hospitals", f"the inner tier returned no result: {sanitize_excerpt(str(error))}")
                 ]
 
     def status(self, out: Path) -> NetworkStatus:
@@ -178,7 +178,7 @@ class InnerProcess:
         try:
             return NetworkStatus.model_validate_json(read_untrusted_file(out / STATUS_FILE))
         except (OSError, ValidationError):
-            raise InnerJobError("the inner tier left no status") from None
+            raise InnerJobError("the inner tier produced no status") from None
 
     def _run(self, name: str, job: InnerJob, options: Sequence[str]) -> None:
         arguments = [
@@ -216,11 +216,11 @@ class InnerProcess:
         failure = _read_failure(out)
         if exit_code is None or exit_code == _EXIT_DEADLINE_PASSED:
             raise InnerJobTimeoutError(
-                f"the inner {job} job did not end before its deadline", failure.message
+                f"the inner {job} job did not finish before its deadline", failure.message
             )
         if exit_code == _EXIT_REFUSED:
             raise InnerJobRefusedError(failure.rule, failure.message)
-        raise InnerJobError(f"the inner {job} job ended with exit code {exit_code}", failure.message)
+        raise InnerJobError(f"the inner {job} job failed with exit code {exit_code}", failure.message)
 
     def _wait(self, process: subprocess.Popen[bytes], deadline_unix_s: float) -> int | None:
         """Return the exit code, or None at the deadline. Does not reap the process."""
@@ -256,7 +256,7 @@ def _read_report(out: Path) -> bytes:
         with (out / "report.json").open("rb") as file:
             report = file.read(MAX_REPORT_BYTES + 1)
     except OSError as error:
-        raise InnerJobError("the inner job left no report") from error
+        raise InnerJobError("the inner job produced no report") from error
     if len(report) > MAX_REPORT_BYTES:
         raise InnerJobError(f"the inner job's report has more than {MAX_REPORT_BYTES} bytes")
     return report
@@ -284,5 +284,5 @@ def _parse_losses(report: bytes, names: set[str]) -> dict[str, float]:
         found = json.loads(report)["losses_nats"]
         losses = {name: math.nan if found[name] is None else float(found[name]) for name in names}
     except (ValueError, TypeError, KeyError) as error:
-        raise InnerJobError("the inner job's report does not hold the losses that were asked for") from error
+        raise InnerJobError("the inner job's report does not contain the requested losses") from error
     return losses

@@ -124,14 +124,14 @@ class Node:
         except InnerJobError as error:
             return self._refuse(request, error.code, str(error), error.detail)
         except ChainUnavailableError as error:
-            reason = "the node's own chain endpoint gives no usable answer"
+            reason = "the node's RPC endpoint returned no usable response"
             return self._refuse(request, "chain_unavailable", reason, f"{reason}: {error}")
         except HubError as error:
-            reason = "a file of the round could not be fetched from the hub, or stored there"
+            reason = "a file of the round could not be downloaded from or uploaded to the hub"
             return self._refuse(request, "hub_unavailable", reason, f"{reason}: {error}")
         except (OSError, sqlite3.Error) as error:
             # A full or missing disk, for example. The error's text contains paths, so it stays local.
-            reason = "the node failed; its own log says why"
+            reason = "the node failed; see its log for details"
             return self._refuse(request, "node_failed", reason, f"{type(error).__name__}: {error}")
         with _ignore_database_errors():
             self._database.clear_failure(request.task, request.round, Stage(request.stage))
@@ -254,7 +254,7 @@ class Node:
         view = self._checks.await_phase(request, Stage.OPEN)
         stored = self._database.find(StoredProposal, request.task, request.round, view.context)
         if stored is None:
-            raise NodeRefusalError("not_sealed", "this node has sealed nothing in this round")
+            raise NodeRefusalError("not_sealed", "this node has no sealed proposal in this round")
         files = self._folder(request).files
         _upload_sealed_files(stored, files)
         return OpenReply(**_work_reply_fields(request, files), opening=stored.opening)
@@ -328,7 +328,9 @@ class Node:
             each.node == self._address and (each.revealed or each.commitment == stored.commit.commitment)
             for each in view.votes
         ):
-            raise NodeRefusalError("not_committed", "this node has no commitment on chain that it could open")
+            raise NodeRefusalError(
+                "not_committed", "this node has no commitment on chain that it could reveal"
+            )
         return RevealReply(task=request.task, round=request.round, reveal=stored.reveal)
 
     # Attesting
@@ -376,7 +378,7 @@ def _ignore_database_errors() -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:
-        log.warning("the record takes no note: %s", error)
+        log.warning("cannot update the node's database: %s", error)
 
 
 def _require_final_weights(spec: TaskSpec, view: RoundView) -> None:

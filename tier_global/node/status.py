@@ -92,7 +92,7 @@ def _describe_registration(config: NodeConfig, signer: str) -> str:
     try:
         view = JsonRpcChainView(config.rpc_url, read_deployment(config)).node(config.address)
     except ChainUnavailableError as error:
-        return f"not known, {error}"
+        return f"unknown: {error}"
     if not view.admitted:
         return "not admitted, or dismissed"
     if view.signer != signer:

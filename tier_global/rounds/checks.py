@@ -73,7 +73,7 @@ class NodeChecks:
         signer = self._chain.node(self._address).signer
         if signer != key_address:
             raise NodeRefusalError(
-                "wrong_key", f"the chain knows {signer} as this node's signing key, not {key_address}"
+                "wrong_key", f"the chain lists {signer} as this node's signing key, not {key_address}"
             )
 
     def require_drawn(self, drawn: Sequence[str], role: str) -> None:

@@ -24,7 +24,7 @@ _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
 
 
 class Store(Protocol):
-    """Content-addressed artifact store. Every method may raise HubUnavailable, HubRefused or OSError."""
+    """Content-addressed artifact store. Every method may raise HubUnavailableError, HubRejectedError or OSError."""
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         """Download an artifact and verify its digest, resuming an interrupted download.
@@ -77,7 +77,7 @@ class RoundFiles:
             except HubRejectedError as refusal:
                 if refusal.code in _MISSING_FILE_CODES:
                     raise RoundFileMissingError(
-                        f"{digest} is not to be had: {refusal}", code="file_missing"
+                        f"{digest} is not available from the hub: {refusal}", code="file_missing"
                     ) from refusal
                 raise
             self._checked.add(digest)
@@ -85,15 +85,15 @@ class RoundFiles:
         return path
 
     def spec(self, digest: str) -> TaskSpec:
-        """Load the task spec with this digest; raise InvalidTaskSpec if it is invalid."""
+        """Load the task spec with this digest; raise InvalidTaskSpecError if it is invalid."""
         return TaskSpec.parse(self.path(digest, MAX_SPEC_BYTES).read_bytes())
 
     def parent(self, spec: TaskSpec, digest: str) -> Parent:
-        """Open the parent with this digest; raise InvalidAdapter if it does not fit the spec."""
+        """Open the parent with this digest; raise InvalidAdapterError if it does not fit the spec."""
         return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
     def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
-        """Open a proposal's tensors; raise InvalidAdapter if they do not match the manifest."""
+        """Open a proposal's tensors; raise InvalidAdapterError if they do not match the manifest."""
         # Allow the size that the hub accepts from a proposer, so that a non-adapter counts as broken, not
         # missing.
         return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
@@ -109,7 +109,7 @@ class RoundFiles:
         """Write tensors as a canonical adapter file and return its digest.
 
         Raises:
-            InvalidAdapter: The tensors do not match the manifest or are not finite.
+            InvalidAdapterError: The tensors do not match the manifest or are not finite.
         """
         temporary = partial_path(self._folder / "new")
         try:

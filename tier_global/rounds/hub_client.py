@@ -57,7 +57,7 @@ class NodeAbsence(BaseModel):
 
 
 class Hub(Store, Protocol):
-    """The hub as the coordinator uses it. Every method may raise HubUnavailable or HubRefused."""
+    """The hub as the coordinator uses it. Every method may raise HubUnavailableError or HubRejectedError."""
 
     def round(self, task: int, round_number: int) -> RoundResponse:
         """Return a round's current state as the hub has indexed it."""
@@ -151,7 +151,7 @@ class HttpStore:
                     artifacts.download(self._cache, digest, file, max_bytes)
                 return
             except HubError as error:
-                log.warning("the cache does not give %s, so the hub is asked: %s", digest, error)
+                log.warning("cannot download %s from the cache; falling back to the hub: %s", digest, error)
                 self._cache = None
         artifacts.download(self._files, digest, file, max_bytes)
 

@@ -103,7 +103,7 @@ def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest
     try:
         tensors = files.adapter(manifest, digest)
     except RoundFileMissingError as missing:
-        log.warning("the adapter of %s: %s", node, missing)
+        log.warning("the adapter of %s is unavailable: %s", node, missing)
         return ProposalEntry(node, digest, None, UNAVAILABLE_SCORE)
     except InvalidAdapterError:
         return ProposalEntry(node, digest, None, BROKEN_SCORE)
@@ -122,7 +122,7 @@ def write_next_parent(
         accepted: The accepted proposals. The rule may weight them by their effects.
 
     Raises:
-        InvalidAdapter: A proposal violates the manifest, or the aggregate is not finite.
+        InvalidAdapterError: A proposal violates the manifest, or the aggregate is not finite.
         HubError: A file cannot be downloaded.
     """
     weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
@@ -210,7 +210,7 @@ class _Comparison:
             found |= self._marginal_scores(rest)
         except InnerJobError as error:
             # Not voting is a fault, and a poisoned proposal must not be able to cause one by costing time.
-            log.warning("the vote keeps the scores that it has; a further job failed: %s", error.detail)
+            log.warning("a follow-up evaluation failed; voting with the scores so far: %s", error.detail)
         return found
 
     def _find_poisoned(self) -> dict[int, int]:
@@ -282,7 +282,7 @@ class _Comparison:
             losses_nats = self._evaluate(candidates[:size])
             can_evaluate = math.isfinite(losses_nats[self._parent.digest])
             if self.losses_nats and not can_evaluate:
-                raise InnerJobError("the parent has no finite loss any more")
+                raise InnerJobError("the parent's loss is no longer finite")
             self.losses_nats.update(losses_nats)
             candidates = candidates[size:] if can_evaluate else ()
 

@@ -114,12 +114,12 @@ class ValidatingSigner:
         try:
             stored = self._signature_log.store(message, digest)
         except sqlite3.Error as error:
-            log.warning("the record of what was signed: %s", error)
-            raise NodeRefusalError("signer_unavailable", "what is signed cannot be written down") from error
+            log.warning("cannot write the signature log: %s", error)
+            raise NodeRefusalError("signer_unavailable", "the signature log cannot be written") from error
         if stored != digest:
             raise NodeRefusalError(
                 "signed_another",
-                f"another {type(message).__name__.lower()} was signed for round {message.round} "
+                f"another {type(message).__name__.lower()} was already signed for round {message.round} "
                 f"of task {message.task}",
             )
         return self._signer.sign(message)
@@ -143,7 +143,7 @@ class ValidatingSigner:
 
     def _validate(self, message: RoundMessage) -> None:
         if message.node != self.node:
-            raise NodeRefusalError("foreign_node", f"this signs for {self.node}, not for {message.node}")
+            raise NodeRefusalError("foreign_node", f"this signer is for {self.node}, not for {message.node}")
         view = self._chain.round(message.task, message.round)
         wanted = STAGE_PHASES[_stage(message)]
         if view.phase is not wanted:
@@ -152,7 +152,7 @@ class ValidatingSigner:
             )
         self._checks.require_in_time(view)
         if message.context != view.context:
-            raise NodeRefusalError("wrong_context", "the message's context is not the round's")
+            raise NodeRefusalError("wrong_context", "the message's context differs from the round's")
         if isinstance(message, Proposal):
             self._checks.require_drawn(view.proposers, "proposer")
         else:

@@ -107,7 +107,7 @@ def listen(path: Path) -> Iterator[socket.socket]:
         path.chmod(0o600)
         server.listen()
     except OSError as error:
-        raise SetupError(f"the signer's socket {path}: {error}") from error
+        raise SetupError(f"cannot create the signer's socket {path}: {error}") from error
     with server:
         try:
             yield server
@@ -123,12 +123,12 @@ def serve(server: socket.socket, signer: Signer) -> None:
             connection.settimeout(_REQUEST_TIMEOUT_S)
             try:
                 if _peer_uid(connection) != os.geteuid():
-                    log.warning("a process of another user was turned away")
+                    log.warning("rejected a connection from another user")
                     continue
                 reply = handle_request(_read(connection), signer)
                 connection.sendall(reply.model_dump_json().encode())
             except OSError as error:
-                log.warning("a question was not answered: %s", error)
+                log.warning("cannot serve a request: %s", error)
 
 
 def handle_request(request: bytes, signer: Signer) -> SignerResponse:
@@ -155,9 +155,9 @@ def handle_request(request: bytes, signer: Signer) -> SignerResponse:
         log.warning("%s refused (%s): %s", parsed.kind, refusal.code, refusal)
         return SignerResponse(refusal=refusal.code, reason=str(refusal))
     except ChainUnavailableError as error:
-        log.warning("the chain: %s", error)
+        log.warning("cannot read the chain: %s", error)
         return SignerResponse(
-            refusal="chain_unavailable", reason="the signer's chain endpoint gives no usable answer"
+            refusal="chain_unavailable", reason="the signer's RPC endpoint returned no usable response"
         )
     except ProtocolError as error:
         return SignerResponse(refusal=error.code, reason=str(error))
@@ -217,15 +217,15 @@ class SocketSigner:
                 with _address(self._path) as address:
                     connection.connect(address)
                 if _peer_uid(connection) != os.geteuid():
-                    raise NodeRefusalError("signer_unavailable", "the node's signer is another user's")
+                    raise NodeRefusalError("signer_unavailable", "the node's signer runs as another user")
                 connection.sendall(request.model_dump_json().encode())
                 connection.shutdown(socket.SHUT_WR)
                 reply = SignerResponse.model_validate_json(_read(connection))
         except (OSError, ValidationError) as error:
-            log.warning("the signer at %s: %s", self._path, error)
+            log.warning("cannot reach the signer at %s: %s", self._path, error)
             raise _unusable() from error
         if reply.refusal is not None:
-            raise NodeRefusalError(reply.refusal, f"the node's signer refuses: {reply.reason}")
+            raise NodeRefusalError(reply.refusal, f"the node's signer refused: {reply.reason}")
         return reply
 
 
@@ -234,7 +234,7 @@ class _SignerUnavailableError(NodeRefusalError):
 
 
 def _unusable() -> NodeRefusalError:
-    return _SignerUnavailableError("signer_unavailable", "the node's signer gives no usable answer")
+    return _SignerUnavailableError("signer_unavailable", "the node's signer returned no usable response")
 
 
 def _read(connection: socket.socket) -> bytes:
@@ -242,7 +242,7 @@ def _read(connection: socket.socket) -> bytes:
     while part := connection.recv(_MAX_BYTES):
         received += part
         if len(received) > _MAX_BYTES:
-            raise OSError(f"more than {_MAX_BYTES} bytes came")
+            raise OSError(f"received more than {_MAX_BYTES} bytes")
     return bytes(received)
 
 
@@ -265,7 +265,7 @@ def _address(path: Path) -> Iterator[str]:
 def _require_own_folder(folder: Path) -> None:
     status = folder.stat()
     if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        raise SetupError(f"others than you can enter {folder}: run chmod 700 on it")
+        raise SetupError(f"other users can access {folder}; run chmod 700 on it")
 
 
 def _remove_stale_socket(path: Path) -> None:
@@ -278,4 +278,4 @@ def _remove_stale_socket(path: Path) -> None:
         except ConnectionRefusedError:
             path.unlink()
             return
-    raise SetupError(f"another signer serves {path}")
+    raise SetupError(f"another signer is already listening on {path}")

@@ -21,9 +21,9 @@ def main() -> None:
     parser.add_argument("--database")
     arguments, flower_options = parser.parse_known_args()
     if not ipaddress.ip_address(arguments.host).is_loopback:
-        sys.exit(f"the SuperLink listens on {_LOOPBACK}; nodes reach it through the proxy")
+        sys.exit(f"--host must be a loopback address such as {_LOOPBACK}; nodes connect through the proxy")
     if arguments.database is not None:
-        sys.exit("the SuperLink needs no database: it knows its nodes again, and coordinators ask again")
+        sys.exit("--database is not supported: registrations are stored in files and requests are retried")
     sys.argv[1:] = [*flower_options, "--host", arguments.host]
     run_patched_superlink(authenticates_nodes="--enable-supernode-auth" in flower_options)
 

@@ -23,7 +23,7 @@ from tier_global.rounds.stages import Stage
 
 PROBE_AFTER_S = 30.0
 """How long a node may be silent before it is sent a probe."""
-_LOST = "Flower lost the message or its answer"
+_LOST = "Flower lost the message or its reply"
 _MESSAGE_TYPE = {Stage.TRAIN: MessageType.TRAIN, Stage.COMMIT: MessageType.EVALUATE}
 """Flower's message type by stage; all other stages use QUERY."""
 
@@ -53,7 +53,7 @@ class FlowerMailbox:
         self._replies = replies
         self._clock = clock
         self._pending: dict[str, _Sent] = {}
-        """In the order of sending."""
+        """By message ID, in the order of sending."""
 
     def connected(self) -> Mapping[int, str]:
         return {node.node_id: node.name for node in self._grid.get_nodes()}

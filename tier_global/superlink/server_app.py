@@ -77,21 +77,21 @@ def flower_home() -> Path:
 def _number(context: Context, key: str) -> int:
     value = context.run_config.get(key)
     if not isinstance(value, int) or isinstance(value, bool) or value < 1:
-        raise SetupError(f"the run configuration names no {key}: flwr run … --run-config '{key}=1'")
+        raise SetupError(f"the run configuration has no valid {key}; use flwr run … --run-config '{key}=1'")
     return value
 
 
 def _variable(name: str) -> str:
     value = os.environ.get(name)
     if not value:
-        raise SetupError(f"the environment of the SuperLink has no {name}")
+        raise SetupError(f"{name} is not set in the SuperLink's environment")
     return value
 
 
 def _flag(name: str) -> bool:
     value = os.environ.get(name, "0")
     if value not in ("0", "1"):
-        raise SetupError(f"{name} is neither 0 nor 1")
+        raise SetupError(f"{name} must be 0 or 1")
     return value == "1"
 
 

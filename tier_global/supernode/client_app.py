@@ -41,7 +41,7 @@ def handle_message(message: Message, _context: Context) -> Message:
 def build_failure_reply(message: Message) -> Message:
     """Log the exception being handled, and return an error reply that reveals nothing about it."""
     log.exception("the node failed")
-    return Message(Error(NODE_FAILED, "the node failed; its own log says why"), reply_to=message)
+    return Message(Error(NODE_FAILED, "the node failed; see its log for details"), reply_to=message)
 
 
 def _handle(message: Message) -> Message:

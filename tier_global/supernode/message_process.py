@@ -62,10 +62,10 @@ def _build_sandbox() -> Sandbox:
 
 def main() -> int:
     """Handle messages until a fork is killed; then return 1 so that the SuperNode is restarted."""
-    parser = argparse.ArgumentParser(description="answer Flower's messages")
-    parser.add_argument("--parent", type=int, required=True, help="the process that started this one")
-    parser.add_argument("--runtime-api", required=True, help="HOST:PORT of the SuperNode's own API")
-    parser.add_argument("--secret-file", type=Path, required=True, help="what the API knows this one by")
+    parser = argparse.ArgumentParser(description="Handle the SuperNode's messages.")
+    parser.add_argument("--parent", type=int, required=True, help="PID of the parent process")
+    parser.add_argument("--runtime-api", required=True, help="HOST:PORT of the SuperNode's runtime API")
+    parser.add_argument("--secret-file", type=Path, required=True, help="file with the API's shared secret")
     arguments = parser.parse_args()
     die_with_parent(arguments.parent)
     # Flower sends SIGINT when it revokes a task. Finish the work anyway, so that its result is stored.

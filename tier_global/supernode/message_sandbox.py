@@ -57,7 +57,7 @@ def make_scratch_folder(config: NodeConfig) -> Path:
     try:
         folder.mkdir(mode=0o700)
     except OSError as error:
-        raise SetupError(f"{folder} cannot be made: {error.strerror}") from error
+        raise SetupError(f"{folder} cannot be created: {error.strerror}") from error
     return folder
 
 

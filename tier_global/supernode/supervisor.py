@@ -31,7 +31,7 @@ _RESTART_POLICY = RestartPolicy(
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"
 _DAEMON = "flower-supernode"
-_MESSAGE_HANDLER = "the process that answers messages"
+_MESSAGE_HANDLER = "the message handler"
 
 
 def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> int:
@@ -89,7 +89,7 @@ def single_instance_lock(config: NodeConfig) -> Iterator[None]:
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (config.state_folder / _LOCK_FILE).open("ab") as lock:
         if not try_lock(lock):
-            raise SetupError(f"the node of {config.file} runs already")
+            raise SetupError(f"the node of {config.file} is already running")
         yield
 
 

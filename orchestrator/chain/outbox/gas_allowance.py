@@ -39,8 +39,8 @@ class GasAllowance:
             now_unix_s: The current time.
 
         Raises:
-            TooManyRequests: The node has used up today's allowance.
-            Conflict: A different call has this key.
+            TooManyRequestsError: The node has used up today's allowance.
+            ConflictError: A different call has this key.
         """
         if (known is not None and not known.can_requeue) or _is_free(unit, known, call):
             return enqueue_with_existing(unit, known, key, call, now_unix_s)
@@ -56,9 +56,9 @@ class GasAllowance:
             return
         tomorrow_unix_s = today_unix_s + DAY_S
         raise TooManyRequestsError(
-            f"the hub has paid {spent} gas today for what {node} had sent, and pays {self.daily_gas} a day; "
-            f"it pays again from {datetime.fromtimestamp(tomorrow_unix_s, UTC):%Y-%m-%d %H:%M} UTC. Any "
-            "account with gas can send the same message and signature to the contract before that",
+            f"{node} has used {spent} gas today, and its daily allowance is {self.daily_gas}; "
+            f"it resets at {datetime.fromtimestamp(tomorrow_unix_s, UTC):%Y-%m-%d %H:%M} UTC. Any "
+            "funded account can send the same message and signature to the contract before then",
             tomorrow_unix_s - now_unix_s,
             code="gas_allowance_used",
         )

@@ -151,7 +151,7 @@ class OutboxRepository(Repository):
         gas: dict[int, dict[str, int]] = {}
         # Sort in Python, because databases differ in their collation.
         for round_number, kind, used in sorted(self._session.execute(query)):
-            assert round_number is not None, "it lies between two numbers"
+            assert round_number is not None, "the query filters by round"
             gas.setdefault(round_number, {})[kind] = int(used)
         return gas
 
@@ -260,7 +260,7 @@ class OutboxRepository(Repository):
         """Update an intent, provided that its stored status is still ``expected``.
 
         Raises:
-            Conflict: The stored status differs, or another intent has the same position in the slot.
+            ConflictError: The stored status differs, or another intent has the same position in the slot.
         """
         self.save_all([intent], expected)
 
@@ -282,7 +282,7 @@ class OutboxRepository(Repository):
         try:
             result = cast(CursorResult[Any], self._session.execute(statement, parameters))
         except IntegrityError as error:
-            raise ConflictError("another intent holds the place of one of them in the slot") from error
+            raise ConflictError("another intent already has this position in the transaction") from error
         if result.rowcount != len(intents):
             raise ConflictError(f"some of {len(intents)} intents are no longer {expected.value}")
 
@@ -302,6 +302,6 @@ def _intent(row: IntentRow) -> Intent:
 
 
 def _slot_key(row: IntentRow) -> tuple[str, int]:
-    assert row.sender is not None, "what is in flight has a slot"
-    assert row.nonce is not None, "what is in flight has a slot"
+    assert row.sender is not None, "an intent in flight has a sender and a nonce"
+    assert row.nonce is not None, "an intent in flight has a sender and a nonce"
     return row.sender, row.nonce

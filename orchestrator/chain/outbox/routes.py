@@ -17,7 +17,7 @@ from orchestrator.web.services import ServicesOfApp
 
 router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=AuthenticatedRoute)
 
-StatusInQuery = Annotated[IntentStatus | None, Query(description="only intents in this status")]
+StatusInQuery = Annotated[IntentStatus | None, Query(description="Return only intents with this status.")]
 
 
 @router.get("", operation_id="list_intents")
@@ -40,7 +40,7 @@ def list_intents(
 
 @router.get("/{intent}", operation_id="get_intent")
 def get_intent(
-    intent: Annotated[int, Path(ge=1, lt=1 << 63, description="the intent's number")],
+    intent: Annotated[int, Path(ge=1, lt=1 << 63, description="The intent's ID.")],
     services: ServicesOfApp,
     _: Caller,
 ) -> IntentResponse:

@@ -65,7 +65,7 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
         now_unix_s: The current time.
 
     Raises:
-        Conflict: A different call has this key.
+        ConflictError: A different call has this key.
     """
     return enqueue_with_existing(unit, unit[OutboxRepository].by_key(key), key, call, now_unix_s)
 
@@ -83,7 +83,7 @@ def enqueue_with_existing(
         now_unix_s: The current time.
 
     Raises:
-        Conflict: A different call has this key.
+        ConflictError: A different call has this key.
     """
     if known is None:
         return unit[OutboxRepository].add(key, call, None, now_unix_s, correlation_id())
@@ -91,7 +91,7 @@ def enqueue_with_existing(
         return unit[OutboxRepository].requeue(known, call, now_unix_s, correlation_id())
     if known.call == call:
         return known
-    raise ConflictError("another request of the same kind was recorded before this one")
+    raise ConflictError("a different request of the same kind was already submitted")
 
 
 class _DeferredError(Exception):
@@ -159,15 +159,15 @@ class OutboxProcessor:
                 try:
                     moved |= job.work()
                 except ChainError as error:
-                    logger.warning("the outbox tries again: %s", error)
+                    logger.warning("outbox step failed and will be retried: %s", error)
                     failures += 1
                     if failures >= _MAX_FAILURES or failures == len(jobs):
                         raise
                 except ConflictError as error:
                     # Another worker changed the intent first; the next pass sees its new state.
-                    logger.info("the outbox looks again: %s", error)
+                    logger.info("outbox step skipped after a concurrent change: %s", error)
                 except _DeferredError as error:
-                    logger.info("the outbox waits: %s", error)
+                    logger.info("outbox step deferred until the reorganisation is resolved: %s", error)
         return moved
 
     # Transactions in flight
@@ -216,11 +216,15 @@ class OutboxProcessor:
         )
         fees = replacement_fees(paid, self.lane.market(), self.rules.max_fee_wei)
         if fees is None:
-            logger.warning("nonce %d of %s waits for its block", slot.nonce, slot.sender)
+            logger.warning(
+                "nonce %d of %s is stuck: not mined, and its fees are not being raised",
+                slot.nonce,
+                slot.sender,
+            )
             return slot
         transaction = self.lane.replacement(slot.current, fees)
         logger.warning(
-            "nonce %d of %s is replaced: it pays up to %d wei now", slot.nonce, slot.sender, fees.max_wei
+            "nonce %d of %s was replaced with a maximum fee of %d wei", slot.nonce, slot.sender, fees.max_wei
         )
         intents = tuple(
             replace(intent, transaction_hash=transaction.hash, changed_unix_s=now_unix_s)
@@ -243,7 +247,9 @@ class OutboxProcessor:
             with self.database.read() as unit:
                 transactions = unit[OutboxRepository].list_transactions(self.lane.sender, nonce)
             if transactions and self._should_rebroadcast(transactions[-1]):
-                logger.warning("nonce %d of %s is missing: its bytes are sent again", nonce, self.lane.sender)
+                logger.warning(
+                    "nonce %d of %s is missing; rebroadcasting its transaction", nonce, self.lane.sender
+                )
                 self.lane.broadcast(transactions[-1])
                 self._sent_unix_s[transactions[-1].hash] = self.clock.now_unix_s()
         return False
@@ -286,9 +292,9 @@ class OutboxProcessor:
         final = self._final_block()
         if slot.sender != self.lane.sender or final < 0 or self.lane.nonce_at(final) <= slot.nonce:
             # A reorganisation could still free the nonce and let our transaction be mined.
-            logger.warning("nonce %d of %s was taken by another program", slot.nonce, slot.sender)
+            logger.warning("nonce %d of %s was used by another program", slot.nonce, slot.sender)
             return
-        logger.warning("nonce %d of %s is lost for good: signed anew", slot.nonce, slot.sender)
+        logger.warning("nonce %d of %s is permanently used; requeueing its intents", slot.nonce, slot.sender)
         with self.database.write() as unit:
             for intent in slot.intents:
                 unit[OutboxRepository].save(reset_to_queued(intent, self.clock.now_unix_s()), intent.status)
@@ -351,7 +357,7 @@ class OutboxProcessor:
             if intent.is_one_shot and self._is_reorganising():
                 # Something that it depends on, such as its task, may have been reorganised away and not be
                 # back yet.
-                raise _DeferredError(f"{intent.key} is not taken now: {error.reason}") from error
+                raise _DeferredError(f"{intent.key} would revert now: {error.reason}") from error
             return SignedBatch(None, (), {0: error.reason})
 
     def _is_reorganising(self) -> bool:
@@ -418,7 +424,9 @@ class OutboxProcessor:
         now_unix_s = self.clock.now_unix_s()
         if receipt is None or receipt.block_hash != intent.block_hash:
             with log_context(intent):
-                logger.warning("intent %d (%s) left its block", intent.id, intent.key)
+                logger.warning(
+                    "intent %d (%s) was removed from its block by a reorganisation", intent.id, intent.key
+                )
             return mark_reorganised(intent, now_unix_s)
         if intent.status is IntentStatus.REFUSED:
             return replace(intent, is_final=True)
@@ -453,7 +461,7 @@ def _is_batchable(intent: Intent) -> bool:
 
 def _failure_reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
     """Return why a mined call had no effect: None if it had, "" if it should be retried alone."""
-    assert intent.position is not None, "what is in a slot has a place there"
+    assert intent.position is not None, "an intent in a slot has a position"
     if receipt.succeeded:
         return receipt.skipped.get(intent.position)
     may_be_tried_alone = len(slot.intents) > 1 or (
@@ -465,7 +473,9 @@ def _failure_reason(receipt: Receipt, slot: Slot, intent: Intent) -> str | None:
 
 def _save_failure(unit: UnitOfWork, mined: Intent, expected: IntentStatus, reason: str) -> None:
     if reason == "":
-        logger.warning("intent %d (%s) did not get through: tried again alone", mined.id, mined.key)
+        logger.warning(
+            "intent %d (%s) had no effect; retrying it in its own transaction", mined.id, mined.key
+        )
         alone = reset_to_queued(mined, mined.changed_unix_s)
         unit[OutboxRepository].save(replace(alone, attempts=mined.attempts + 1), expected)
     else:

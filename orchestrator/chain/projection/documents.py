@@ -52,7 +52,7 @@ _ADD_LABEL = text(
 class DocumentStore:
     """Access to the documents within one session.
 
-    Reads raise RecordsUnavailable if a stored document does not match its type.
+    Reads raise DatabaseUnavailableError if a stored document does not match its type.
     """
 
     def __init__(self, session: Session) -> None:

@@ -1,4 +1,4 @@
-"""Projection lookups that raise NotFound, for use in request handlers."""
+"""Projection lookups that raise NotFoundError, for use in request handlers."""
 
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
@@ -8,7 +8,7 @@ from orchestrator.database import UnitOfWork
 
 
 def require_task(unit: UnitOfWork, task: int) -> TaskState:
-    """Return a task from the projection, or raise NotFound."""
+    """Return a task from the projection, or raise NotFoundError."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
         raise NotFoundError(f"the chain has no task {task}")
@@ -24,7 +24,7 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
         round_number: The round's number within the task.
 
     Raises:
-        NotFound: The round does not exist.
+        NotFoundError: The round does not exist.
     """
     state = unit[ProjectionRepository].round(task, round_number)
     if state is None:
@@ -33,7 +33,7 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
 
 
 def require_node(unit: UnitOfWork, node: str) -> NodeState:
-    """Return a node from the projection, or raise NotFound if it was never admitted."""
+    """Return a node from the projection, or raise NotFoundError if it was never admitted."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
         raise NotFoundError(f"node {node} was never admitted", code="unknown_node")

@@ -66,12 +66,12 @@ def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[Projection
         if theirs is None or (
             ours is not None and (ours.table_index, ours.key) < (theirs.table_index, theirs.key)
         ):
-            return f"{ours}: the chain says nothing of it"
+            return f"{ours}: the row does not exist on chain"
         if ours is None or (theirs.table_index, theirs.key) < (ours.table_index, ours.key):
             return f"{theirs}: the row is missing"
         found, wanted = _with_fields(ours), _with_fields(theirs)
         column = next(name for name, value in wanted.items() if found.get(name) != value)
-        return f"{ours}: {column} is {found.get(column)!r}, and {wanted[column]!r} by the chain"
+        return f"{ours}: {column} is {found.get(column)!r}, but {wanted[column]!r} on chain"
     return None
 
 

@@ -59,11 +59,11 @@ def first_dispute(probes: Sequence[EndpointProbe]) -> int | None:
 def _own_fault(probe: EndpointProbe, chain_id: int, highest: int) -> str | None:
     name = probe.name
     if probe.chain_id is not None and probe.chain_id != chain_id:
-        return f"the {name} is chain {probe.chain_id}, the deployment's is {chain_id}"
+        return f"the {name} serves chain {probe.chain_id}, but the deployment is on chain {chain_id}"
     if isinstance(probe.error, RpcRateLimitError):
         return f"the quota of the {name} is used up; get a larger one, or raise poll_s in hub.toml"
     if probe.error is not None or probe.head is None:
-        return f"the {name} does not answer as it should"
+        return f"the {name} does not respond, or its responses are invalid"
     if probe.head + MAX_LAG_BLOCKS < highest:
         return f"the {name} is {highest - probe.head} blocks behind another"
     return None

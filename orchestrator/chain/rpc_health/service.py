@@ -57,7 +57,7 @@ class RpcHealthCheck:
         self.avoid(each.name for each in results if each.fault is not None and not each.is_disputed)
         for result in results:
             if self._logged_faults.get(result.name) != result.fault:
-                logger.warning("%s", result.fault or f"the {result.name} is sound again")
+                logger.warning("%s", result.fault or f"the {result.name} is healthy again")
             self._logged_faults[result.name] = result.fault
         with self.database.write() as unit:
             unit.execute(delete(EndpointHealth))

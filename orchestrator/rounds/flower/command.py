@@ -46,7 +46,7 @@ def run_flwr(home: Path, timeout_s: float, *arguments: str) -> dict[str, Any]:
             start_new_session=True,
         )
     except subprocess.TimeoutExpired as error:
-        raise FlowerError(f"flwr {arguments[0]} gave no answer in {timeout_s:.0f} s") from error
+        raise FlowerError(f"flwr {arguments[0]} timed out after {timeout_s:.0f} s") from error
     except OSError as error:
         raise FlowerError(f"flwr cannot be started: {error.strerror}") from error
     return _parse_output(arguments[0], done)
@@ -103,7 +103,7 @@ def _parse_output(subcommand: str, done: subprocess.CompletedProcess[bytes]) -> 
         result = None
     if not isinstance(result, dict):
         output = summarize_output(text + done.stderr.decode(errors="replace"))
-        raise FlowerError(f"flwr {subcommand} ended with code {done.returncode}: {output}")
+        raise FlowerError(f"flwr {subcommand} exited with code {done.returncode}: {output}")
     if result.get("success") is not True:
         raise FlowerError(
             f"flwr {subcommand} failed: {summarize_output(str(result.get('error-message', text)))}"

@@ -68,14 +68,14 @@ class CoordinatorRuns:
                 # Another worker began this submission. If it died or could not store the result, nobody will
                 # finish it.
                 if has_elapsed(LOST_AFTER_S, run.changed_unix_s, now_unix_s):
-                    self._save(run, "lost", error="the worker stopped while it submitted")
+                    self._save(run, "lost", error="the worker stopped during the submission")
             elif has_elapsed(
                 self.follow_every_s, self._polled_unix_s.get(run.id, run.changed_unix_s), now_unix_s
             ):
                 self._polled_unix_s[run.id] = now_unix_s
                 self._busy[run.id] = self._thread.submit(self._poll, run)
-        for future_done in finished:
-            future_done.result()
+        for task in finished:
+            task.result()
         return bool(done)
 
     def close(self) -> None:
@@ -86,7 +86,9 @@ class CoordinatorRuns:
         try:
             run_id = self.flower.submit(run.task, run.round)
         except FlowerError as error:
-            logger.warning("the coordinator of round %d of task %d: %s", run.round, run.task, error)
+            logger.warning(
+                "cannot start the coordinator of round %d of task %d: %s", run.round, run.task, error
+            )
             self._save(run, "failed", error=str(error))
             return
         run.run_id = run_id
@@ -101,7 +103,7 @@ class CoordinatorRuns:
             self._save(run, "lost", error=str(error))
             return
         except FlowerError as error:
-            logger.warning("Flower run %s: %s", run.run_id, error)
+            logger.warning("cannot get the status of Flower run %s: %s", run.run_id, error)
             return
         if status != "pending" and status != "running":
             self._save(run, status)

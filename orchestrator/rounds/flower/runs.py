@@ -39,7 +39,7 @@ class FlowerCommandRuns:
         result = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
         run_id = result.get("run-id")
         if not isinstance(run_id, str) or not run_id:
-            raise FlowerError(f"flwr run names no run: {summarize_output(json.dumps(result))}")
+            raise FlowerError(f"flwr run returned no run-id: {summarize_output(json.dumps(result))}")
         return run_id
 
     def status(self, run_id: str) -> RunStatus:
@@ -48,7 +48,7 @@ class FlowerCommandRuns:
             result = self._flwr("list", self.connection, "--run-id", run_id)
         except FlowerError as error:
             if _NOT_FOUND in str(error):
-                raise FlowerRunNotFoundError(f"the SuperLink knows no run {run_id}") from error
+                raise FlowerRunNotFoundError(f"the SuperLink does not know run {run_id}") from error
             raise
         match result.get("runs"):
             case [{"status": str(status)}]:
@@ -56,7 +56,7 @@ class FlowerCommandRuns:
                 if known is not None:
                     return known
         raise FlowerError(
-            f"flwr list gives no status of run {run_id}: {summarize_output(json.dumps(result))}"
+            f"flwr list returned no status for run {run_id}: {summarize_output(json.dumps(result))}"
         )
 
     def _flwr(self, *arguments: str) -> dict[str, Any]:

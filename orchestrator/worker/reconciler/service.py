@@ -36,6 +36,8 @@ class Reconciler:
         clock: Time source.
         starts_coordinators: Whether this hub runs the round coordinators.
         treasury: The Treasury contract's address. Payments are made only for tasks that use it.
+        can_run_round: Returns whether a task's round could run now. Requesting one that cannot would cost
+            its nodes.
     """
 
     database: Database
@@ -44,7 +46,6 @@ class Reconciler:
     starts_coordinators: bool
     treasury: str | None = None
     can_run_round: Callable[[TaskState], bool] | None = None
-    """Returns whether a task's round could run now; requesting one that cannot would cost its nodes."""
 
     def run_once(self) -> ReconcileResult:
         """Queue the calls and store the runs that are due; raise ChainError if the chain is unavailable."""

@@ -329,12 +329,12 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     assert list(consortium.folder.rglob("was-here")) == [consortium.folder / "plain-home" / "was-here"]
     hostile = installed_bundle(hostile_app)
     assert said.count("REPLY: obeyed") == 1
-    assert said.count(f"REPLY: a bundle came with SHA-256 {hostile}") == NODES
+    assert said.count(f"REPLY: app bundle {hostile}") == NODES
     for node in consortium.world.nodes:
         status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.toml"))
         assert status.allowed_bundles == (installed_bundle(),)
         assert [(refused.digest, refused.messages) for refused in status.refused_bundles] == [(hostile, 1)]
-        assert f"refused: a bundle came with SHA-256 {hostile}" in rig.log_of(node)
+        assert f"refused: app bundle {hostile}" in rig.log_of(node)
         assert not rig.has_ended(node)
     # The same nodes serve the honest bundle.
     task = consortium.open_round()
@@ -408,7 +408,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
 
         rig.submit(task, 1)
 
-        claim = f"says that it is {node}, and its Flower key is registered for {other}"
+        claim = f"claims to be {node}, but its Flower key is registered for {other}"
         until(lambda: claim in rig.log_of(SUPERLINK), ANSWER_TIMEOUT_S, "the thief's claim")
         until(
             lambda: [seal.node for seal in consortium.hub.chain.round(task, 1).seals] == [node],

@@ -284,7 +284,7 @@ def test_the_adapter_that_the_chain_names_comes_home(
 def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     assert operator.say("approve", "--task", task)[0] == 0
-    monkeypatch.setattr(HttpHub, "hand_in", lambda *_: sys.stderr.write("DROPPED"))
+    monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
     monkeypatch.setattr("tier_global.cli.membership.BLOCK_PATIENCE_S", 0.0, raising=False)
 
     for command in (
@@ -557,7 +557,7 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
         proposal.require_signer(world.deployment.rounds_domain, signature, node)
         os.kill(signer.pid, signal.SIGKILL)
         signer.wait()
-    with pytest.raises(NodeRefusalError, match="no usable answer"):
+    with pytest.raises(NodeRefusalError, match="no usable response"):
         client.sign(proposal)
     with running_signer(config, path):
         assert client.sign(proposal) == signature

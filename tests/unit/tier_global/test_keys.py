@@ -37,7 +37,7 @@ def test_a_key_may_sign_for_a_wallet(tmp_path: Path) -> None:
 def test_a_key_is_never_overwritten(tmp_path: Path) -> None:
     path = write(tmp_path / "node.key", KEY)
 
-    with pytest.raises(UnsafeKeyFileError, match="exists already"):
+    with pytest.raises(UnsafeKeyFileError, match="already exists"):
         create_key(path)
     assert path.read_text() == KEY
 

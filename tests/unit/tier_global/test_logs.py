@@ -65,7 +65,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
 
     monkeypatch.setattr(SimMailbox, "collect", collect_from_a_liar)
     assert sim.coordinate() is Phase.FINAL
-    assert "a node did not say who it is: it answers with train\n" in log.getvalue()
+    assert "replied with train\n" in log.getvalue()
     assert max(len(line) for line in log.getvalue().splitlines()) < 300
 
 

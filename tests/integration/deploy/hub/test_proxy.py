@@ -239,7 +239,7 @@ def test_a_member_announces_answers_in_its_own_name_and_nothing_else(
     assert announce(own, doubling) == 400
     # This is an answer; Flower finds nothing in it.
     assert announce(own, plain) == 400
-    assert "cannot do this" in answers[-1]
+    assert "could not process" in answers[-1]
 
 
 def test_a_node_that_asks_too_often_is_told_so_and_others_at_its_address_are_not(

@@ -366,7 +366,7 @@ def test_old_versions_go_with_the_hashes_of_their_blocks(
         assert len(versions) == len(NETWORKS) + kept
         rig.chain.reorganise(depth)
         rig.worker.indexer.run_once()
-        assert ("building the projection again" in caplog.text) == (depth == kept)
+        assert ("rebuilding" in caplog.text) == (depth == kept)
         assert projection(rig) == projection_from_scratch(rig, tmp_path / str(depth))
 
 
@@ -440,7 +440,7 @@ def test_one_log_with_two_meanings_is_refused(rig: Rig, monkeypatch: pytest.Monk
         return [*found, *(replace(each, event=NodeDismissed(NETWORKS[0].address)) for each in found)]
 
     monkeypatch.setattr(rig.chain, "events", contradicting)
-    with pytest.raises(ChainError, match="two meanings"):
+    with pytest.raises(ChainError, match="conflicting"):
         rig.worker.indexer.run_once()
     assert projection(rig) == before
 
@@ -474,7 +474,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
         )
     rig.chain.reorganise(rig.chain.head().number - 1)
     rig.worker.indexer.run_once()
-    assert "confirmations are too few" in caplog.text
+    assert "`confirmations`" in caplog.text
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
     rig.turn_until(lambda: len(rig.get("/v1/nodes")["items"]) == len(NETWORKS))
 

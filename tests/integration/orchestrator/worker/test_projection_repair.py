@@ -379,5 +379,5 @@ def test_a_projection_that_never_stands_still_is_no_verdict(
         rig.turn()
 
     monkeypatch.setattr(Replica, "follow", while_the_worker_works)
-    with pytest.raises(ConflictError, match="moves on"):
+    with pytest.raises(ConflictError, match="too quickly"):
         repairs.new().first_difference()

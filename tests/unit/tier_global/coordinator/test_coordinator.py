@@ -341,7 +341,7 @@ def test_a_key_that_is_registered_for_another_node_is_not_counted(
 
     asked = {request.stage for connection, request in registered.mailbox.sent if connection == 2}
     assert asked == {"identify"}
-    assert f"says that it is {victim}, and its Flower key is registered for {thief}" in caplog.text
+    assert f"{victim}, but its Flower key is registered for {thief}" in caplog.text
     assert registered.chain.attestations.keys() == set(registered.nodes) - {thief}
 
 

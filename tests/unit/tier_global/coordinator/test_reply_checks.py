@@ -109,10 +109,10 @@ def test_openings_and_reveals_need_no_signature() -> None:
 @pytest.mark.parametrize(
     ("change", "what"),
     [
-        ({"node": OTHER}, "answers with a message of"),
+        ({"node": OTHER}, OTHER),
         ({"task": 2}, "is for round 2 of task 2"),
         ({"round": 3}, "is for round 3 of task 1"),
-        ({"context": OTHER_CONTEXT}, "context is not the round's"),
+        ({"context": OTHER_CONTEXT}, "context"),
     ],
 )
 def test_a_message_of_another_round_or_node_is_refused(
@@ -131,12 +131,12 @@ def test_only_drawn_nodes_take_part(stage: str) -> None:
 
 @pytest.mark.parametrize("scores_micronats", [(), (1,), (1, -1, 0)])
 def test_a_reveal_has_one_score_for_each_proposal(scores_micronats: tuple[int, ...]) -> None:
-    with pytest.raises(InvalidMessageError, match="one score for each of 2 proposals"):
+    with pytest.raises(InvalidMessageError, match="2 proposals"):
         check(reply("reveal", scores_micronats=scores_micronats))
 
 
 def test_a_seal_is_of_its_opening_and_the_rounds_parent() -> None:
-    with pytest.raises(InvalidMessageError, match="not that of its opening"):
+    with pytest.raises(InvalidMessageError, match="seal"):
         check(reply("train", parent_digest=SALT))
 
 
@@ -147,5 +147,5 @@ def test_the_parent_itself_is_no_proposal(stage: str) -> None:
 
 
 def test_a_reply_without_a_message_is_refused() -> None:
-    with pytest.raises(InvalidMessageError, match="holds no message"):
+    with pytest.raises(InvalidMessageError, match="refusal"):
         check(RefusalReply(task=1, round=2, code="busy", reason="busy"))

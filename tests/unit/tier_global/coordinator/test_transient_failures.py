@@ -238,7 +238,7 @@ def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyP
         noted.append(what[-1])
         note(self, *what)
 
-    monkeypatch.setattr(NodeDatabase, "note_failure", listen)
+    monkeypatch.setattr(NodeDatabase, "record_failure", listen)
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     assert all("No space left on device" in reason for reason in noted)

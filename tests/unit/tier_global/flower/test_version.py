@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.paths import ROOT
+from tests.support.paths import REPOSITORY
 from tier_global.errors import UnsupportedFlowerVersionError
 from tier_global.flower.version import SUPPORTED_FLOWER_VERSION, require_supported_flower
 
-PATCHES = sorted((ROOT / "tier_global" / "flower_patches").glob("[a-z]*.py"))
+PATCHES = sorted((REPOSITORY / "tier_global" / "flower_patches").glob("[a-z]*.py"))
 PATCHED_PROCESSES = (
     "tier_global.superlink",
     "tier_global.superlink.daemon",
@@ -23,7 +23,7 @@ PATCHED_PROCESSES = (
 
 @pytest.mark.parametrize("name", ["pyproject.toml", "constraints.txt"])
 def test_supported_version_equals_the_pin(name: str) -> None:
-    pins = re.findall(r"\bflwr([=<>~!]+[\w.]+)", (ROOT / name).read_text())
+    pins = re.findall(r"\bflwr([=<>~!]+[\w.]+)", (REPOSITORY / name).read_text())
     assert set(pins) == {f"=={SUPPORTED_FLOWER_VERSION}"}
 
 
@@ -59,7 +59,7 @@ def test_patched_process_refuses_another_version(module: str, tmp_path: Path) ->
 
 @pytest.mark.parametrize("patch", PATCHES, ids=lambda path: path.name)
 def test_patch_is_in_the_upgrade_guide_and_names_existing_tests(patch: Path) -> None:
-    assert f"`{patch.name}`" in (ROOT / "docs" / "contributing" / "upgrading-flower.md").read_text()
+    assert f"`{patch.name}`" in (REPOSITORY / "docs" / "contributing" / "upgrading-flower.md").read_text()
     tests = re.findall(r"``(tests/[\w/]+\.py)``", patch.read_text())
     assert tests
-    assert [test for test in tests if not (ROOT / test).is_file()] == []
+    assert [test for test in tests if not (REPOSITORY / test).is_file()] == []

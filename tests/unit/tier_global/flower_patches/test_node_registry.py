@@ -78,4 +78,4 @@ def test_a_file_that_is_none_keeps_no_other_node_out(folder: Path, caplog: pytes
     started().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (folder / "x").write_text("{")
     assert started().get_node_id_by_public_key(KEY) is not None
-    assert "has to be registered again" in caplog.text
+    assert [record.levelname for record in caplog.records] == ["ERROR"]

@@ -93,7 +93,7 @@ def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, replies:
 def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: Store, replies: ReplyFetcher) -> None:
     store.lost |= store.announce("letter", words("half")).keys()
     failure = replies.collect(["letter"])["letter"]
-    assert "not sent the whole" in str(failure)
+    assert "incomplete" in str(failure)
 
 
 def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, replies: ReplyFetcher) -> None:
@@ -108,7 +108,7 @@ def test_an_array_is_not_put_together(store: Store, replies: ReplyFetcher) -> No
     """It could name one piece ten thousand times."""
     record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
     store.chunks |= store.announce("letter", RecordDict({"adapter": record}))
-    assert "holds an array" in str(replies.collect(["letter"])["letter"])
+    assert "Array" in str(replies.collect(["letter"])["letter"])
 
 
 def test_what_flower_cannot_read_is_a_failed_answer(store: Store, replies: ReplyFetcher) -> None:

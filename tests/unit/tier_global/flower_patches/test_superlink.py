@@ -51,7 +51,7 @@ def fault(
 
 @pytest.mark.parametrize("seconds", [math.inf, math.nan, 1e308])
 def test_an_answer_took_a_time_that_can_be_shown(store: HardenedObjectStore, seconds: float) -> None:
-    assert "so long" in str(fault(store, tree(ROOT), seconds=seconds))
+    assert "clientapp_runtime_list" in str(fault(store, tree(ROOT), seconds=seconds))
     assert fault(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
 
 
@@ -67,10 +67,10 @@ def test_an_answer_is_announced_again_as_it_was(store: HardenedObjectStore) -> N
 
 
 def test_a_node_speaks_for_itself_and_when_it_was_asked(store: HardenedObjectStore) -> None:
-    assert "in its own name" in str(fault(store, tree(ROOT), reply_to_message_id=""))
-    assert "in its own name" in str(fault(store, tree(ROOT), src_node_id=1))
-    assert validate_announcement(b"\xff", store) == "not a request of Flower's"
-    assert validate_announcement(b"", store) == "an answer is one message"
+    assert "src_node_id" in str(fault(store, tree(ROOT), reply_to_message_id=""))
+    assert "src_node_id" in str(fault(store, tree(ROOT), src_node_id=1))
+    assert "PushMessagesRequest" in str(validate_announcement(b"\xff", store))
+    assert "one message" in str(validate_announcement(b"", store))
 
 
 def announce(store: HardenedObjectStore, answer: ObjectTree) -> None:
@@ -119,7 +119,7 @@ def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: HardenedObjec
     assert store.get_object_tree(letter.object_id) == letter
     announce(store, tree("1" * 64, tree(LEFT, tree(LEAF))))
     assert store.get_object_tree(letter.object_id) == letter
-    assert "name of its own" in str(fault(store, tree(LEFT, tree(LEAF))))
+    assert "message_id" in str(fault(store, tree(LEFT, tree(LEAF))))
     for name in (ROOT, "1" * 64, letter.object_id):
         store.delete(name)
     assert len(store) == 0
@@ -146,7 +146,7 @@ def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) 
             store.preregister(RUN, answer)
         for name in (first, *others)[:2]:
             store.put(name, chunks[name])
-    with pytest.raises(ValueError, match="an answer has at most"):
+    with pytest.raises(ValueError, match=str(MAX_MESSAGE_BYTES)):
         store.put(last, chunks[last])
 
 
@@ -186,13 +186,13 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
 
 def test_it_listens_on_the_loopback_interface_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--host", "0.0.0.0", "--insecure"])
-    with pytest.raises(SystemExit, match="through the proxy"):
+    with pytest.raises(SystemExit, match="--host"):
         main()
 
 
 def test_it_keeps_no_database(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--database", "state.sqlite3", "--insecure"])
-    with pytest.raises(SystemExit, match="coordinators ask again"):
+    with pytest.raises(SystemExit, match="--database"):
         main()
 
 

@@ -164,7 +164,7 @@ def test_a_command_that_is_not_there(tmp_path: Path, job: InnerJob) -> None:
 def test_at_the_deadline_the_whole_group_is_killed(
     tmp_path: Path, job: InnerJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tier_global.node.inner._TERM_PATIENCE_S", 0.5)
+    monkeypatch.setattr("tier_global.node.inner._TERMINATE_TIMEOUT_S", 0.5)
 
     with pytest.raises(InnerJobTimeoutError):
         inner(tmp_path, SPAWNS_AND_HANGS).train(replace(job, deadline_unix_s=soon(3.0)))

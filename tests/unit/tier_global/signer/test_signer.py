@@ -257,7 +257,7 @@ def test_a_socket_may_lie_deeper_than_the_kernel_takes(desk: Desk, tmp_path: Pat
     with served(desk, path):
         assert SocketSigner(desk.key.address, path).address() == desk.key.address
     assert not path.exists()
-    with pytest.raises(NodeRefusalError, match="no usable answer"):
+    with pytest.raises(NodeRefusalError, match="no usable response"):
         SocketSigner(desk.key.address, tmp_path / "none" / "socket").address()
 
 

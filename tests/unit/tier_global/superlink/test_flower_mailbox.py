@@ -9,7 +9,6 @@ from flwr.app import ConfigRecord, Error, Message, RecordDict
 from flwr.supercore.task_identity import TaskIdentity
 
 from tests.support.global_sim import SimClock
-from tier_global.coordinator.mailbox import Delivery
 from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import RevealRequest
 from tier_global.superlink.flower_mailbox import PROBE_AFTER_S, FlowerMailbox
@@ -70,7 +69,9 @@ def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
 
     deliveries = {delivery.message_id: delivery.failure for delivery in box.collect()}
 
-    assert deliveries == {second: "Flower error 0: failed", first: "Flower lost the message or its answer"}
+    assert deliveries.keys() == {first, second}
+    assert "lost" in deliveries[first]
+    assert "error 0: failed" in deliveries[second]
     grid.fail(other)
     assert [delivery.message_id for delivery in box.collect()] == [other]
 
@@ -104,7 +105,9 @@ def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     message_id = box.send(ASK, ONE)
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
     grid.replies[message_id] = Message(nonsense, reply_to=grid.sent[message_id])
-    assert box.collect() == [Delivery(message_id, None, "a message is one ConfigRecord with one text")]
+    (delivery,) = box.collect()
+    assert (delivery.message_id, delivery.reply) == (message_id, None)
+    assert "ConfigRecord" in delivery.failure
 
 
 def test_an_error_of_a_node_is_one_short_line() -> None:

@@ -37,7 +37,7 @@ def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
     reply = ask(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
 
     assert reply.has_error()
-    assert reply.error.reason == "the node failed; its own log says why"
+    assert reply.error.reason == "the node failed; see its log for details"
 
 
 def test_what_is_no_request_is_named() -> None:

@@ -122,7 +122,7 @@ def test_no_replacement_pays_more_than_the_limit(setting: Setting, caplog: pytes
         processor.run_once()
         setting.clock.unix_s += STUCK_AFTER_S
     assert len(setting.transactions(sent)) == 1
-    assert "waits for its block" in caplog.text
+    assert "stuck" in caplog.text
     setting.chain.base_fee_wei = MAX_FEE_WEI
     setting.finish(processor)
     (final,) = setting.intents()

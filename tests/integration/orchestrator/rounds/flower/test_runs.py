@@ -119,8 +119,8 @@ def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerComma
     [
         ("echo not json", "ended with code 0: not json"),
         ('echo \'{"success": false, "error-message": "no app"}\'; exit 1', "no app"),
-        ("echo '{\"success\": true}'", "names no run"),
-        ("exec sleep 30", "gave no answer"),
+        ("echo '{\"success\": true}'", "run-id"),
+        ("exec sleep 30", "timed out"),
     ],
 )
 def test_answers_that_cannot_be_used(
