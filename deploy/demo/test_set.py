@@ -31,7 +31,7 @@ class Measured:
     loss_nats: Interval
     accuracy: Interval | None
     answers: tuple[Mapping[str, Any], ...]
-    """What ``collegium local evaluate --answers`` shows: question, right answer, and what models wrote."""
+    """What ``collegium local evaluate --num-samples`` shows: question, right answer, and what models wrote."""
     strata: tuple[Mapping[str, Any], ...] = ()
     """Each one's name, records and correct answers."""
 
@@ -110,7 +110,7 @@ class TestSet:
                 *(BIN / "collegium", "local", "evaluate", "--json"),
                 *("--task", self._layout.spec, "--records", self._layout.test_records),
                 *("--adapter", f"{TRAINED}={adapter}", "--model-cache", self._model_cache),
-                *("--written", str(answers), "--answers", str(answers)),
+                *("--num-generated", str(answers), "--num-samples", str(answers)),
             ],
             timeout_s=TIMEOUT_S,
             # Answers stand beside the records that they belong to.

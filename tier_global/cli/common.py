@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import fail
+from collegium.cli.output import CommandError, bad_input, fail
 
 ConfigOption = Annotated[
     Path | None,
@@ -17,7 +17,7 @@ ConfigOption = Annotated[
         "--config",
         envvar="COLLEGIUM_CONFIG",
         readable=False,
-        help="The node's node.toml, if not at its usual place.",
+        help="Path of node.toml, if it is not in the default location.",
     ),
 ]
 
@@ -31,7 +31,7 @@ class NodePart(StrEnum):
 
 
 @contextmanager
-def handle_errors(as_json: bool) -> Iterator[None]:
+def translate_errors() -> Iterator[None]:
     """What goes wrong becomes a sentence and an exit code."""
     from collegium.client.errors import HubRejectedError, HubUnavailableError
     from contracts.errors import ProtocolError
@@ -40,10 +40,20 @@ def handle_errors(as_json: bool) -> Iterator[None]:
     try:
         yield
     except (HubRejectedError, NodeRefusalError, ProtocolError) as error:
-        fail(ExitCode.REFUSED, str(error), as_json)
+        raise CommandError(str(error), code="refused", exit_code=ExitCode.REFUSED) from error
     except SetupError as error:
-        fail(ExitCode.BAD_INPUT, str(error), as_json)
+        raise bad_input(str(error), "bad_input") from error
     except (TierGlobalError, HubUnavailableError) as error:
-        fail(ExitCode.FAILED, str(error), as_json)
+        raise CommandError(str(error)) from error
     except OSError as error:
-        fail(ExitCode.BAD_INPUT, f"{error.filename}: {error.strerror}", as_json)
+        raise bad_input(f"{error.filename}: {error.strerror}", "bad_input") from error
+
+
+@contextmanager
+def handle_errors(as_json: bool) -> Iterator[None]:
+    """Print expected errors from the block, and exit with their exit code."""
+    try:
+        with translate_errors():
+            yield
+    except CommandError as error:
+        fail(error.exit_code, str(error), as_json)

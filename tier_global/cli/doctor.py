@@ -43,42 +43,42 @@ _MAX_ADAPTERS_PER_ROUND = 40
 def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
     """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
     not_ready = note if spec is None else failed
-    more_bytes = 0 if spec is None else _MAX_ADAPTERS_PER_ROUND * spec.manifest.file_bytes
-    found = [check_sandbox(), check_disk_space(config.file.parent, more_bytes), _check_bundle(config)]
+    adapter_bytes = 0 if spec is None else _MAX_ADAPTERS_PER_ROUND * spec.manifest.file_bytes
+    checks = [check_sandbox(), check_disk_space(config.file.parent, adapter_bytes), _check_bundle(config)]
     try:
         key, deployment = load_signing_key(config), read_deployment(config)
     except SetupError as error:
-        return [*found, failed("files", str(error))]
+        return [*checks, failed("files", str(error))]
     running = _check_running(config, deployment)
-    found.append(
-        running or not_ready("node", "it does not run: start it with `collegium node start`, or its unit")
+    checks.append(
+        running or not_ready("node", "not running: start it with `collegium node start` or its systemd unit")
     )
     is_admitted = False
     states = {"ok": ok, "warning": note, "failed": failed}
     provider = check_provider(config.rpc_url, deployment)
-    found += [states[each.status](f"chain's {each.name}", each.message) for each in provider]
+    checks += [states[each.status](f"chain's {each.name}", each.message) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
-        found.append(ok("council", describe_council(chain, deployment)))
-        facts = chain.node(config.address)
-        if not (is_admitted := facts.admitted):
-            found.append(
+        checks.append(ok("council", describe_council(chain, deployment)))
+        node = chain.node(config.address)
+        if not (is_admitted := node.admitted):
+            checks.append(
                 not_ready("admission", f"the council has not admitted {config.address}: ask the hub's admin")
             )
-        elif facts.signer != key.address:
-            found.append(failed("admission", f"the chain knows the signing key {facts.signer}: set key_file"))
+        elif node.signer != key.address:
+            checks.append(failed("admission", f"the signing key on chain is {node.signer}: correct key_file"))
         else:
-            found.append(ok("admission", f"{config.address} is in group {facts.group}"))
+            checks.append(ok("admission", f"{config.address} is in group {node.group}"))
     except ChainUnavailableError as error:
-        found.append(failed("council", f"{error}; rpc_url is in {config.file}"))
+        checks.append(failed("council", f"{error}; check rpc_url in {config.file}"))
     if with_hub:
         try:
             # What was found before a fault stays.
-            found.extend(_check_hub(config, key, is_admitted))
+            checks.extend(_check_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
-            found.append(failed("hub", f"{config.hub_url}: {error}; hub_url is in {config.file}"))
+            checks.append(failed("hub", f"{config.hub_url}: {error}; check hub_url in {config.file}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
-    return [*found, *build_inner_process(config).checks(spec, must_run=must_run)]
+    return [*checks, *build_inner_process(config).checks(spec, must_run=must_run)]
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
@@ -98,7 +98,7 @@ def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
 
 def _check_bundle(config: NodeConfig) -> Check:
     if (digest := installed_bundle()) in config.allowed_bundles:
-        return ok("bundle", "that of the installed version is allowed")
+        return ok("bundle", "the installed version's bundle is allowed")
     return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
 
 
@@ -111,7 +111,7 @@ def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
         build_signer(config, deployment, _TIMEOUT_S).address()
     except (SetupError, NodeRefusalError) as error:
         return failed("node", str(error))
-    return ok("node", "it runs")
+    return ok("node", "running")
 
 
 def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
@@ -122,20 +122,24 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
             tls = response.extensions["network_stream"].get_extra_info("ssl_object")
             certificate = tls and tls.getpeercert()
         if not response.is_success:
-            yield failed("hub", f"{config.hub_url} answers {response.status_code}: tell the hub's admin")
+            yield failed(
+                "hub", f"{config.hub_url} returned HTTP {response.status_code}: tell the hub's admin"
+            )
             return
         yield _check_clock(response.headers.get("Date", ""), sent_unix_s, received_unix_s)
         if is_admitted:
             request_token(config, key)
-        yield ok("hub", f"{config.hub_url} answers" + (", and the node can sign in" if is_admitted else ""))
+        yield ok(
+            "hub", f"{config.hub_url} is reachable" + (", and the node can sign in" if is_admitted else "")
+        )
         if certificate:
-            begins, ends = (
+            not_before, not_after = (
                 datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate[end]), UTC)
                 for end in ("notBefore", "notAfter")
             )
             now = datetime.now(UTC)
             yield check_certificate_validity(
-                "certificate of the hub", begins, ends, now, "tell the hub's admin"
+                "certificate of the hub", not_before, not_after, now, "tell the hub's admin"
             )
         if config.flower_key_file is not None:
             public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
@@ -146,11 +150,11 @@ def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check
     try:
         hub_unix_s = parsedate_to_datetime(date).timestamp()
     except ValueError:
-        return note("clock", "the hub does not say its time")
+        return note("clock", "the hub's response has no valid Date header")
     # The hub says whole seconds, of some moment between the two.
     ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, received_unix_s - hub_unix_s)
     if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
-        return ok("clock", "it agrees with the hub's")
+        return ok("clock", "in sync with the hub")
     return (note if abs(ahead_s) <= MAX_CLOCK_SKEW_S else failed)(
         "clock", describe_clock_skew("the hub", ahead_s)
     )
@@ -167,6 +171,6 @@ def _check_superlink(client: httpx.Client, url: str, public_key: str, is_admitte
         )
     if is_from_proxy or response.status_code == httpx.codes.NOT_FOUND or response.is_server_error:
         return failed(
-            "Flower", f"no SuperLink answers at {url} ({response.status_code}): tell the hub's admin"
+            "Flower", f"no SuperLink responds at {url} ({response.status_code}): tell the hub's admin"
         )
     return ok("Flower", "the hub's proxy lets this node through to the SuperLink")

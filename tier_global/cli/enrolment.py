@@ -28,8 +28,8 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
     if account.address != config.address:
         raise NodeRefusalError(
             "wrong_key",
-            f"this is signed by the node's own account, {config.address}, and the key is "
-            f"{account.address}'s; name the file of the account's key with --owner-key-file",
+            f"this must be signed by the node's own account, {config.address}, but the key is "
+            f"{account.address}'s; pass the account's key with --owner-key-file",
         )
     flower_key = b"" if config.flower_key_file is None else public_flower_key(config.flower_key_file)
     statement = Enrolment.parse(

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
-from tier_global.cli.common import ConfigOption, handle_errors
+from collegium.cli.output import CommandGroup, CommandResult
+from tier_global.cli.common import ConfigOption, translate_errors
 from tier_global.cli.member_commands import OwnerKeyOption
 
 if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
     from tier_global.rounds.chain_view import JsonRpcChainView
 
-app = typer.Typer(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
+app = CommandGroup(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
 
 _DAY_S = 86_400
 _REMEDIES = {
@@ -33,6 +33,23 @@ PayerKeyOption = Annotated[
     Path | None,
     typer.Option("--payer-key-file", help="The key of any account that pays the gas. Default: the owner's."),
 ]
+
+
+@dataclass(frozen=True)
+class _OwnerFiles:
+    owner_key: Path | None
+    payer_key: Path | None
+    config: Path | None
+
+
+def _owner_files(
+    owner_key_file: OwnerKeyOption = None, payer_key_file: PayerKeyOption = None, config: ConfigOption = None
+) -> _OwnerFiles:
+    return _OwnerFiles(owner_key_file, payer_key_file, config)
+
+
+OwnerFiles = Annotated[_OwnerFiles, _owner_files]
+"""The options of every command that the group's owner signs."""
 
 
 @dataclass(frozen=True)
@@ -55,72 +72,59 @@ class Group:
         return text
 
 
-@app.command()
-def show(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("show")
+def show(config: ConfigOption = None) -> CommandResult:
     """Show the owner and the payee of this node's group, and whether its pay is held."""
-    with handle_errors(as_json):
+    with translate_errors():
         from tier_global.cli.settings import open_settings
         from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
 
         settings = open_settings(config)
         group = _read_group(JsonRpcChainView(settings.rpc_url, read_deployment(settings)), settings.address)
-    print_result(asdict(group), group.describe(), as_json)
+    return CommandResult(asdict(group), group.describe())
 
 
-@app.command()
+@app.result_command("consent")
 def consent(
     node: Annotated[str, typer.Option(help="The account of the node that may join.")],
+    files: OwnerFiles,
     signer: Annotated[str | None, typer.Option(help="Its signing key's address. Default: --node.")] = None,
-    expires_in_s: Annotated[
-        int, typer.Option(min=60, help="How long the council has to admit the node.")
-    ] = 14 * _DAY_S,
-    owner_key_file: OwnerKeyOption = None,
-    payer_key_file: PayerKeyOption = None,
-    config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+    expires_in_s: Annotated[int, typer.Option(min=60, help="Seconds until the consent expires.")] = 14
+    * _DAY_S,
+) -> CommandResult:
     """Let the council admit a node to your group, once. It shares your seat and can lose your points."""
-    with handle_errors(as_json):
-        from contracts.protocol.messages import GroupConsent
+    from contracts.protocol.messages import GroupConsent
 
-        fields = {"member": node, "signer": signer or node}
-        group = _send("consent", GroupConsent, fields, expires_in_s, config, owner_key_file, payer_key_file)
-    print_result(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.", as_json)
+    fields = {"member": node, "signer": signer or node}
+    group = _send("consent", GroupConsent, fields, expires_in_s, files)
+    return CommandResult(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.")
 
 
-@app.command("set-payee")
+@app.result_command("set-payee")
 def set_payee(
     payee: Annotated[str, typer.Option(help="The account that receives all pay not yet claimed.")],
-    owner_key_file: OwnerKeyOption = None,
-    payer_key_file: PayerKeyOption = None,
-    config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+    files: OwnerFiles,
+) -> CommandResult:
     """Direct your group's pay to another account."""
-    with handle_errors(as_json):
-        from contracts.protocol.messages import PayeeChange
+    from contracts.protocol.messages import PayeeChange
 
-        fields = {"payee": payee}
-        group = _send("changePayee", PayeeChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
-    print_result(asdict(group), group.describe(), as_json)
+    fields = {"payee": payee}
+    group = _send("changePayee", PayeeChange, fields, _DAY_S, files)
+    return CommandResult(asdict(group), group.describe())
 
 
-@app.command()
+@app.result_command("transfer")
 def transfer(
     to: Annotated[str, typer.Option(help="The account of an admitted node of your group.")],
-    owner_key_file: OwnerKeyOption = None,
-    payer_key_file: PayerKeyOption = None,
-    config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+    files: OwnerFiles,
+) -> CommandResult:
     """Make another node of your group its owner and payee. Only the new owner can undo this."""
-    with handle_errors(as_json):
-        from contracts.protocol.messages import OwnerChange
+    from contracts.protocol.messages import OwnerChange
 
-        fields = {"owner": to}
-        group = _send("changeOwner", OwnerChange, fields, _DAY_S, config, owner_key_file, payer_key_file)
-    print_result(asdict(group), group.describe(), as_json)
+    fields = {"owner": to}
+    group = _send("changeOwner", OwnerChange, fields, _DAY_S, files)
+    return CommandResult(asdict(group), group.describe())
 
 
 def _read_group(chain: "JsonRpcChainView", node: str) -> Group:
@@ -139,14 +143,13 @@ def _read_group(chain: "JsonRpcChainView", node: str) -> Group:
     )
 
 
+@translate_errors()
 def _send(
     function: str,
     kind: "type[GroupConsent | PayeeChange | OwnerChange]",
     addresses: dict[str, str],
     expires_in_s: int,
-    config: Path | None,
-    owner_key_file: Path | None,
-    payer_key_file: Path | None,
+    files: _OwnerFiles,
 ) -> Group:
     """Sign a message as the group's owner, send it to the registry, and return the group's new state."""
     from eth_utils.address import is_checksum_address, is_checksum_formatted_address
@@ -167,9 +170,9 @@ def _send(
                 "bad_checksum", f"{address} has a wrong checksum; check it for a typing error"
             )
     # These are the caller's files, so they are read before root switches to the node's user.
-    owner_key = None if owner_key_file is None else read_key(owner_key_file)
-    payer_key = None if payer_key_file is None else read_key(payer_key_file)
-    settings = open_settings(config)
+    owner_key = None if files.owner_key is None else read_key(files.owner_key)
+    payer_key = None if files.payer_key is None else read_key(files.payer_key)
+    settings = open_settings(files.config)
     owner_key = owner_key or read_key(settings.key_file)
     deployment = read_deployment(settings)
     chain = JsonRpcChainView(settings.rpc_url, deployment)

@@ -10,19 +10,21 @@ from tier_global.cli import group_commands, member_commands
 from tier_global.cli.common import ConfigOption, NodePart, handle_errors
 
 app = typer.Typer(
-    help="A network's node: make it, approve tasks, run it.",
+    help="Set up and run a network's node, and approve tasks. Admins list and admit nodes.",
     add_completion=False,
     no_args_is_help=True,
     # A traceback would show the key that a function holds.
     pretty_exceptions_show_locals=False,
 )
 
-ParentOption = Annotated[int | None, typer.Option(hidden=True, help="End with this process.")]
+ParentOption = Annotated[int | None, typer.Option(hidden=True, help="Exit when this parent process exits.")]
 
 
 @app.command()
 def doctor(
-    task: Annotated[int | None, typer.Option(min=1, help="Ask the hospitals about this task too.")] = None,
+    task: Annotated[
+        int | None, typer.Option(min=1, help="Also check that the hospitals can run this task.")
+    ] = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -32,13 +34,13 @@ def doctor(
         from tier_global.cli.settings import open_settings
 
         settings = open_settings(config)
-        found = run_node_checks(settings, None if task is None else fetch_spec(settings, task))
-    exit_with_checks(found, as_json)
+        checks = run_node_checks(settings, None if task is None else fetch_spec(settings, task))
+    exit_with_checks(checks, as_json)
 
 
 @app.command()
 def start(
-    only: Annotated[list[NodePart] | None, typer.Option(help="Run only this part; may be repeated.")] = None,
+    only: Annotated[list[NodePart] | None, typer.Option(help="Run only this part. Repeatable.")] = None,
     config: ConfigOption = None,
     parent: ParentOption = None,
 ) -> None:
@@ -67,14 +69,14 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
     with handle_errors(as_json=False), suppress(KeyboardInterrupt):
         settings = open_settings(config)
         if settings.signer_socket is None:
-            fail(ExitCode.BAD_INPUT, f"{settings.file} names no signer_socket", as_json=False)
+            fail(ExitCode.BAD_INPUT, f"signer_socket is not set in {settings.file}", as_json=False)
         configure_logging()
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         if parent is not None:
             die_with_parent(parent)
-        with open_signer(settings) as ruled, listen(settings.signer_socket) as server:
-            typer.echo(f"signing for {ruled.node} with {ruled.address()}", err=True)
-            serve(server, ruled)
+        with open_signer(settings) as node_signer, listen(settings.signer_socket) as server:
+            typer.echo(f"signing for {node_signer.node} with {node_signer.address()}", err=True)
+            serve(server, node_signer)
 
 
 @app.command(hidden=True)
@@ -118,26 +120,26 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     from tier_global.node.status import read_status
 
     with handle_errors(as_json):
-        found = read_status(open_settings(config))
+        node_status = read_status(open_settings(config))
     lines = [
-        f"node {found.address}, signing key {found.signer}",
-        f"on chain: {found.on_chain}",
+        f"node {node_status.address}, signing key {node_status.signer}",
+        f"on chain: {node_status.on_chain}",
         *(
-            f"{answer.stored_at}  task {answer.task}, round {answer.round}: {answer.kind}"
-            for answer in found.replies
+            f"{reply.stored_at}  task {reply.task}, round {reply.round}: {reply.kind}"
+            for reply in node_status.replies
         ),
         *(
             f"{failure.failed_at}  task {failure.task}, round {failure.round}: "
             f"{failure.stage} failed ({failure.code}): {failure.reason}"
-            for failure in found.failures
+            for failure in node_status.failures
         ),
         *(
             f"{refused.refused_at}  refused {refused.messages} message(s) of bundle {refused.digest}; "
-            f"allowed: {', '.join(found.allowed_bundles)}"
-            for refused in found.refused_bundles
+            f"allowed: {', '.join(node_status.allowed_bundles)}"
+            for refused in node_status.refused_bundles
         ),
     ]
-    print_result(found.model_dump(mode="json"), "\n".join(lines), as_json)
+    print_result(node_status.model_dump(mode="json"), "\n".join(lines), as_json)
 
 
 app.command("login")(member_commands.login)
@@ -147,5 +149,5 @@ app.command("leave")(member_commands.leave)
 app.command("fetch")(member_commands.fetch)
 app.command("withdraw")(member_commands.withdraw)
 app.command("rotate")(member_commands.rotate)
-app.command("hand-in")(member_commands.submit)
+app.command("submit")(member_commands.submit)
 app.add_typer(group_commands.app, name="group")

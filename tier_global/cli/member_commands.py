@@ -24,30 +24,30 @@ if TYPE_CHECKING:
 
 _DAY_S = 86_400
 
-TaskOption = Annotated[int, typer.Option("--task", min=1, help="The task's number on chain.")]
-_PAYER = typer.Option("--payer-key-file", help="Go past the hub: the key of any account that pays the gas.")
+TaskOption = Annotated[int, typer.Option("--task", min=1, help="The on-chain task ID.")]
+_PAYER = typer.Option("--payer-key-file", help="Bypass the hub: key file of any account that pays the gas.")
 TokenFileOption = Annotated[
     Path | None,
     typer.Option(
         "--token-file",
         envvar="COLLEGIUM_TOKEN_FILE",
-        help="A file with an operator's token; without it, the node signs in with its key.",
+        help="File with an operator token. Default: sign in with the node's key.",
     ),
 ]
 ExpiryOption = Annotated[
-    int, typer.Option("--expires-in-s", min=60, help="How long the signature may be relayed.")
+    int, typer.Option("--expires-in-s", min=60, help="Seconds until the signed message expires.")
 ]
 OwnerKeyOption = Annotated[
     Path | None,
     typer.Option(
         "--owner-key-file",
-        help="The key of the account that was admitted, if it is another than the signing key.",
+        help="Key file of the node's own account, if that differs from the signing key.",
     ),
 ]
 
 
 def login(
-    out: Annotated[Path, typer.Option(help="The file that the token is written to; only you can read it.")],
+    out: Annotated[Path, typer.Option(help="File to write the token to, readable only by you.")],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -58,7 +58,7 @@ def login(
         with _signed_in(config) as (settings, token):
             node = settings.address
         write_private(out, token)
-    print_result({"node": node, "file": str(out)}, f"an operator's token is in {out}", as_json)
+    print_result({"node": node, "file": str(out)}, f"wrote an operator token to {out}", as_json)
 
 
 def approve(
@@ -68,10 +68,14 @@ def approve(
     expires_in_s: ExpiryOption = _DAY_S,
     spec_file: Annotated[
         Path | None,
-        typer.Option(resolve_path=True, readable=False, help="The task's spec, if not from the hub."),
+        typer.Option(
+            resolve_path=True, readable=False, help="The task spec. Default: fetch it from the hub."
+        ),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking.")] = False,
-    doctor: Annotated[bool, typer.Option(help="First see that node and hospitals can do the task.")] = True,
+    yes: Annotated[bool, typer.Option("--yes", help="Sign without asking for confirmation.")] = False,
+    doctor: Annotated[
+        bool, typer.Option(help="First check that the node and its hospitals can run the task.")
+    ] = True,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -86,17 +90,21 @@ def approve(
         if doctor:
             from tier_global.cli.doctor import run_node_checks
 
-            typer.echo("asking the hospitals whether they can do it …", err=True)
-            found = run_node_checks(settings, review.spec, with_hub=payer_key_file is None)
-            typer.echo(format_checks(found), err=True)
-            if not all_pass(found):
-                fail(ExitCode.REFUSED, "nothing was signed; mend what FAILED, or give --no-doctor", as_json)
+            typer.echo("checking whether the hospitals can run the task …", err=True)
+            checks = run_node_checks(settings, review.spec, with_hub=payer_key_file is None)
+            typer.echo(format_checks(checks), err=True)
+            if not all_pass(checks):
+                fail(
+                    ExitCode.REFUSED,
+                    "nothing was signed; fix the FAILED checks, or pass --no-doctor",
+                    as_json,
+                )
         policy = build_inner_process(settings).network_policy()
         typer.echo(review.describe(), err=True)
         if not yes:
             typer.echo("Approve these terms? [y/N] ", err=True, nl=False)
             if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-                fail(ExitCode.REFUSED, "nothing was signed; answer y, or give --yes", as_json)
+                fail(ExitCode.REFUSED, "nothing was signed; answer y, or pass --yes", as_json)
         approval = member.approve(review, policy, key, _expiry_unix_s(expires_in_s))
     print_result(
         {
@@ -124,14 +132,14 @@ def revoke(
 
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
         typer.echo(
-            "Warning: once the chain shows the revocation, the node begins no more work for "
-            f"task {task}. If it has a seat in an open round, that can count as silence: a fault, and in a "
-            "task with money a fine of 1 % of the collateral.",
+            "Warning: once the revocation is on chain, the node starts no more work for "
+            f"task {task}. If it has a seat in an open round, its missing reply can count as a fault, which "
+            "in a paid task costs a fine of 1 % of the collateral.",
             err=True,
         )
         message = member.revoke(task, load_signing_key(settings), _expiry_unix_s(expires_in_s))
-    words = f"the chain shows that {message.node} no longer approves task {task}"
-    print_result(message.model_dump(mode="json"), words, as_json)
+    text = f"confirmed on chain: {message.node} no longer approves task {task}"
+    print_result(message.model_dump(mode="json"), text, as_json)
 
 
 def leave(
@@ -148,7 +156,7 @@ def leave(
         tasks = member.leave(load_signing_key(settings), _expiry_unix_s(expires_in_s))
     print_result(
         {"node": settings.address, "revoked": tasks},
-        f"{settings.address} approves no task any more; you can stop the node. Keep its key, to which points "
+        f"{settings.address} no longer approves any task; you can stop the node. Keep its key, to which points "
         "and collateral are paid. Once your pay has arrived (it is held while a group's owner is dismissed), "
         "the hub's admin ends the membership: collegium enrolment end",
         as_json,
@@ -157,7 +165,7 @@ def leave(
 
 def fetch(
     task: TaskOption,
-    out: Annotated[Path, typer.Option(help="The folder for task.json and adapter.safetensors.")],
+    out: Annotated[Path, typer.Option(help="Output folder for task.json and adapter.safetensors.")],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -171,31 +179,36 @@ def fetch(
         from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
         with _signed_in(config) as (settings, token):
-            facts = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+            task_state = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
             # Both load certificates that the settings name, and keep them: root must not read those files.
             hub = connect_hub(settings, token)
             load_ssl_context()
-        if facts.parent_digest == facts.terms.initial_adapter_digest:
-            words = f"no round of task {task} is final yet ({facts.rounds_played} were played); ask later"
-            fail(ExitCode.REFUSED, words, as_json)
+        if task_state.parent_digest == task_state.terms.initial_adapter_digest:
+            text = f"no round of task {task} is final yet ({task_state.rounds_played} were played); try again later"
+            fail(ExitCode.REFUSED, text, as_json)
         spec, adapter = out / "task.json", out / "adapter.safetensors"
         create_folders(out)
         require_root_only(out)
-        hub.download(facts.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
-        hub.download(facts.parent_digest, adapter, MAX_ARTIFACT_BYTES)
+        hub.download(task_state.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
+        hub.download(task_state.parent_digest, adapter, MAX_ARTIFACT_BYTES)
     print_result(
-        {"task": str(spec), "adapter": str(adapter), "digest": facts.parent_digest, "is_over": facts.is_over},
-        f"{adapter} is the adapter of task {task} after {facts.rounds_played} of {facts.terms.rounds} rounds "
-        f"({facts.parent_digest}); `collegium local chat` and `export` take it with --task {spec}",
+        {
+            "task": str(spec),
+            "adapter": str(adapter),
+            "digest": task_state.parent_digest,
+            "is_over": task_state.is_over,
+        },
+        f"{adapter} is the adapter of task {task} after {task_state.rounds_played} of {task_state.terms.rounds} rounds "
+        f"({task_state.parent_digest}); `collegium local chat` and `export` load it with --task {spec}",
         as_json,
     )
 
 
 def withdraw(
-    task: Annotated[str, typer.Option(help="The task's number, or its spec's digest as a hospital says it.")],
+    task: Annotated[str, typer.Option(help="The task ID, or the spec digest that the hospital reported.")],
     first_round: Annotated[
         str,
-        typer.Option("--round", help="The first round with them: its number, or its parent's digest."),
+        typer.Option("--round", help="First round that used the records: its number or its parent's digest."),
     ],
     records: Annotated[int, typer.Option(min=1, help="How many records were withdrawn.")],
     config: ConfigOption = None,
@@ -212,8 +225,10 @@ def withdraw(
             Client(settings.hub_url, token, transport=build_hub_transport(settings)) as hub,
         ):
             number, first = resolve_round(hub, task, first_round)
-            found = hub.report_withdrawal(settings.address, task=number, first_round=first, records=records)
-    print_result(found.model_dump(mode="json"), format_withdrawal(found), as_json)
+            withdrawal = hub.report_withdrawal(
+                settings.address, task=number, first_round=first, records=records
+            )
+    print_result(withdrawal.model_dump(mode="json"), format_withdrawal(withdrawal), as_json)
 
 
 def rotate(
@@ -222,7 +237,7 @@ def rotate(
         typer.Option(
             resolve_path=True,
             readable=False,
-            help="The new signing key's file; a key is made in it if it is not there.",
+            help="File of the new signing key; generated if it does not exist.",
         ),
     ],
     token_file: TokenFileOption = None,
@@ -236,16 +251,16 @@ def rotate(
     from tier_global.keys import create_key, read_key
 
     with handle_errors(as_json):
-        given = None if owner_key_file is None else read_key(owner_key_file)
+        owner_key = None if owner_key_file is None else read_key(owner_key_file)
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
-        owner = given or read_key(settings.key_file)
+        owner = owner_key or read_key(settings.key_file)
         new_key = read_key(new_key_file) if new_key_file.exists() else create_key(new_key_file)
         message = member.rotate(new_key.address, owner, _expiry_unix_s(expires_in_s))
     print_result(
         {**message.model_dump(mode="json"), "key_file": str(new_key_file)},
-        f"the chain shows {message.signer} as the signing key of {message.node}; "
-        f"set key_file in {settings.file} to {new_key_file.resolve()} and start the node "
-        "again. Keep the account's own key: it alone can replace the signing key",
+        f"confirmed on chain: {message.signer} is the signing key of {message.node}; "
+        f"set key_file in {settings.file} to {new_key_file.resolve()} and restart the node. "
+        "Keep the account's own key: only that key can replace the signing key",
         as_json,
     )
 
@@ -258,15 +273,17 @@ def submit(
 ) -> None:
     """Send the node's recorded answer of the present phase straight to the chain, without the hub."""
     with handle_errors(as_json):
-        from tier_global.cli import submit as direct
         from tier_global.cli.settings import open_settings
+        from tier_global.cli.submit import submit_recorded_message
         from tier_global.keys import read_key
 
         payer = read_key(payer_key_file)
-        done = direct.submit_recorded_message(open_settings(config), task, payer)
-    how = "already" if done.transaction is None else f"by transaction {done.transaction}"
+        submission = submit_recorded_message(open_settings(config), task, payer)
+    how = "already" if submission.transaction is None else f"in transaction {submission.transaction}"
     print_result(
-        asdict(done), f"the {done.kind} for round {done.round} of task {task} is on chain {how}", as_json
+        asdict(submission),
+        f"the {submission.kind} for round {submission.round} of task {task} is on chain {how}",
+        as_json,
     )
 
 

@@ -21,7 +21,7 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.protocol.terms import Terms
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
-from tier_global.cli.transaction import BLOCK_PATIENCE_S, transact
+from tier_global.cli.transaction import CONFIRMATION_TIMEOUT_S, transact
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
 from tier_global.keys import SigningKey, read_key
 from tier_global.node.config import NodeConfig
@@ -54,23 +54,23 @@ class TaskReview:
     task: int
     name: str
     terms: Terms
-    money: TaskFunding | None
+    funding: TaskFunding | None
     spec: TaskSpec
     foreign_owner: str | None = None
     """The owner of the node's group, if that is another node."""
 
     def describe(self) -> str:
         """The purpose, the terms in ten sentences, and the amounts."""
-        money = self.money
-        sentences = self.terms.describe(f"{money.collateral:,} base units" if money else None)
+        funding = self.funding
+        sentences = self.terms.describe(f"{funding.collateral:,} base units" if funding else None)
         lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
         if self.spec.purpose is not None:
-            lines.append(f"Its purpose, in its author's words: {sanitize_line(self.spec.purpose)}")
+            lines.append(f"Purpose, as stated by its author: {sanitize_line(self.spec.purpose)}")
         lines += [f"{number:2}. {sentence}" for number, sentence in enumerate(sentences, start=1)]
-        if money:
+        if funding:
             lines += [
-                f"The pool holds {money.pool:,} base units of the token {money.token}.",
-                f"Your group's points are paid to {money.payee}; collateral returns to this node's account.",
+                f"The pool holds {funding.pool:,} base units of the token {funding.token}.",
+                f"Your group's points are paid to {funding.payee}; collateral returns to this node's account.",
             ]
         if self.foreign_owner:
             lines.append(
@@ -105,13 +105,11 @@ class Member:
 
     def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
         """What there is to approve, if this node can. Raises InvalidTaskSpecError, SetupError and OSError too."""
-        facts = self.chain.task(task)
-        if facts.is_over:
-            raise NodeRefusalError(
-                "task_over", f"task {task} is over: no round of it will be opened any more"
-            )
+        state = self.chain.task(task)
+        if state.is_over:
+            raise NodeRefusalError("task_over", f"task {task} is over: it will have no more rounds")
         self._require_signing_key(key)
-        node, terms, money = self.chain.node(self.address), facts.terms, None
+        node, terms, funding = self.chain.node(self.address), state.terms, None
         if not node.admitted:
             raise NodeRefusalError("not_admitted", f"{self.address} is dismissed")
         if terms.has_money:
@@ -119,9 +117,9 @@ class Member:
                 raise NodeRefusalError(
                     "foreign_gate",
                     f"the contract {terms.gate} decides who has a seat in task {task}, "
-                    "and it is not the treasury of your deployment file",
+                    "but it is not the treasury in your deployment file",
                 )
-            money = TaskFunding(
+            funding = TaskFunding(
                 token=self.chain.read(str, "Treasury", "token"),
                 pool=self.chain.read(int, "Treasury", "fundedOf", task),
                 collateral=self.chain.read(int, "Treasury", "collateral"),
@@ -130,11 +128,11 @@ class Member:
         spec = TaskSpec.parse(self._spec_bytes(terms.spec_digest, spec_file))
         if spec.initial_adapter_digest != terms.initial_adapter_digest:
             raise NodeRefusalError(
-                "wrong_parent", f"task {task} starts from another adapter than its spec names"
+                "wrong_parent", f"task {task} has different initial adapters on chain and in its spec"
             )
         owner = self.chain.read(str, "Registry", "ownerOf", node.group)
         return TaskReview(
-            task, sanitize_line(spec.name), terms, money, spec, None if owner == self.address else owner
+            task, sanitize_line(spec.name), terms, funding, spec, None if owner == self.address else owner
         )
 
     def approve(
@@ -170,12 +168,12 @@ class Member:
         approved = [n for n, task in tasks.items() if self.address in task.approved and not task.is_over]
         for number in approved:
             if tasks[number].rounds_requested > tasks[number].rounds_closed:
-                facts = self.chain.round(number, tasks[number].rounds_requested)
-                if self.address in (*facts.proposers, *facts.voters):
+                state = self.chain.round(number, tasks[number].rounds_requested)
+                if self.address in (*state.proposers, *state.voters):
                     raise NodeRefusalError(
                         "has_a_seat",
-                        f"the node has a seat in the open round of task {number}, and silence there can be a "
-                        f"fault: leave after it, or at once by `collegium node revoke --task {number}`",
+                        f"the node has a seat in the open round of task {number}, and not replying can be a "
+                        f"fault: leave after the round, or now with `collegium node revoke --task {number}`",
                     )
         for number in approved:
             self.revoke(number, key, expiry_unix_s)
@@ -185,7 +183,7 @@ class Member:
         """Replace the signing key by the one with address ``signer``, and wait until the chain shows it."""
         self._require_owner(owner_key)
         if self.chain.node(self.address).signer == signer:
-            raise NodeRefusalError("same_key", f"{signer} is this node's signing key already")
+            raise NodeRefusalError("same_key", f"{signer} is already this node's signing key")
         nonce = self.chain.read(int, "Registry", "nonces", self.address)
         rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=expiry_unix_s)
         self._submit(rotation, owner_key)
@@ -195,7 +193,7 @@ class Member:
     def _spec_bytes(self, digest: str, file: Path | None) -> bytes:
         if file is None:
             if not isinstance(self.relayer, HttpHub):
-                raise SetupError(f"without the hub, name the file of the spec {digest} with --spec-file")
+                raise SetupError(f"without the hub, pass the spec {digest} with --spec-file")
             return self.relayer.spec_bytes(digest)
         data = file.read_bytes()
         if sha256_digest(data) != digest:
@@ -209,8 +207,8 @@ class Member:
         if key.address != self.address:
             raise NodeRefusalError(
                 "wrong_key",
-                f"this is signed by the node's own account, {self.address}, and the key is {key.address}'s; "
-                "name the file of the account's key with --owner-key-file",
+                f"this must be signed by the node's own account, {self.address}, but the key is "
+                f"{key.address}'s; pass the account's key with --owner-key-file",
             )
 
     def _submit(self, message: NodeMessage, key: SigningKey) -> None:
@@ -226,20 +224,20 @@ class Member:
             transact(self.chain.rpc, deployment.chain_id, domain.verifying_contract, data, self.relayer)
         except ContractRevertError as error:
             raise NodeRefusalError(
-                "chain_refused", f"the chain refuses to {function}: {error.reason}"
+                "chain_refused", f"the contract call {function} reverted: {error.reason}"
             ) from error
 
     def _wait_for_chain(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
         """The hub may take a message and never relay it."""
 
-        def look() -> None:
+        def require_on_chain() -> None:
             if not is_on_chain():
                 raise ChainUnavailableError(
-                    f"the chain does not show the {kind} after {BLOCK_PATIENCE_S:.0f} s, so it does not hold "
-                    "yet; run this again with --payer-key-file, which goes past the hub"
+                    f"the {kind} is not on chain after {CONFIRMATION_TIMEOUT_S:.0f} s, so it has no effect "
+                    "yet; run this again with --payer-key-file to bypass the hub"
                 )
 
-        call_with_retry(look, ChainUnavailableError, BLOCK_PATIENCE_S)
+        call_with_retry(require_on_chain, ChainUnavailableError, CONFIRMATION_TIMEOUT_S)
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:

@@ -18,20 +18,20 @@ from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
 
-def open_settings(given: Path | None) -> NodeConfig:
+def open_settings(config_file: Path | None) -> NodeConfig:
     """Load the given settings, or those at the usual place; root first becomes their owner irrevocably.
 
     Raises:
         SetupError: They are missing or invalid, or no single user controls them.
     """
     with _as_setup_errors():
-        file = find_settings("node", given)
+        file = find_settings("node", config_file)
         become_owner_of(file)
     return _load(file)
 
 
 @contextmanager
-def settings_as_owner(given: Path | None) -> Iterator[tuple[NodeConfig, Account | None]]:
+def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Account | None]]:
     """Load the settings for a command that needs root again after the block, in which it is their owner.
 
     Yields:
@@ -42,7 +42,7 @@ def settings_as_owner(given: Path | None) -> Iterator[tuple[NodeConfig, Account 
         SetupError: As ``open_settings``.
     """
     with _as_setup_errors():
-        file = find_settings("node", given)
+        file = find_settings("node", config_file)
         with as_owner_of(file) as user:
             yield _load(file), user
 

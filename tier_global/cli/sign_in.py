@@ -33,7 +33,8 @@ def sign_in(
         challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))
         if parse_domain(challenge.url) != parse_domain(url):
             raise NodeRefusalError(
-                "wrong_domain", f"the hub at {parse_domain(url)} calls itself {parse_domain(challenge.url)}"
+                "wrong_domain",
+                f"the hub at {parse_domain(url)} identifies itself as {parse_domain(challenge.url)}",
             )
         if abs(ahead_s := time.time() - challenge.issued_unix_s) > MAX_CLOCK_SKEW_S:
             raise NodeRefusalError(

@@ -28,12 +28,12 @@ from tier_global.supernode.supervisor import (
 _SERVER = "the network's server"
 
 
-def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
+def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
     """Keep the parts up until a signal says stop, or ``parent`` ends; the exit code. Raises SetupError."""
-    with settings_as_owner(given) as (config, user):
+    with settings_as_owner(config_file) as (config, user):
         server_kit = config.server_kit if NodePart.SERVER in parts else None
     # Not config.file: its links are resolved, so the node's user could make it any path.
-    file = find_settings("node", given)
+    file = find_settings("node", config_file)
     commands: dict[str, list[str]] = {}
     if server_kit is not None:
         _require_kit(server_kit, user)
@@ -59,7 +59,7 @@ def run_node(given: Path | None, parts: Collection[NodePart], parent: int | None
         config.reports_status
         and (NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER) in parts
     ):
-        commands["what declares the status"] = _node_command("declare", config.file)
+        commands["the status reporter"] = _node_command("report-status", config.file)
     if NodePart.SUPERNODE not in parts:
         if not commands:
             raise SetupError(
@@ -103,9 +103,9 @@ def _require_kit(folder: Path, chosen_by: Account | None) -> None:
         except UnsafePathError as error:
             raise SetupError(f"server_kit: {error}") from error
     if not os.path.exists(folder):
-        raise SetupError(f"the server's kit {folder} is not there: correct server_kit")
+        raise SetupError(f"the server's kit {folder} does not exist: correct server_kit")
     if not os.access(folder, os.W_OK):
         raise SetupError(
-            f"the server's kit {folder} is another user's: start the node as root or by its units, "
-            "or without its server, by --only signer --only supernode"
+            f"the server's kit {folder} belongs to another user: start the node as root or through systemd, "
+            "or without its server, with --only signer --only supernode"
         )

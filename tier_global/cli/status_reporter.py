@@ -49,7 +49,7 @@ class StatusReporter:
         sign_in: Callable[[], Client],
         clock: Clock,
     ) -> None:
-        self._node, self._query_status, self._news_folder = node, query_status, heartbeat_folder
+        self._node, self._query_status, self._heartbeat_folder = node, query_status, heartbeat_folder
         self._sign_in, self._clock = sign_in, clock
         self._hub: Client | None = None
         self._observed: NetworkStatus | None = None
@@ -67,15 +67,13 @@ class StatusReporter:
             self._report(now_s)
             self._backoff_s = POLL_INTERVAL_S
         except (HubError, TierGlobalError, ProtocolError, OSError) as error:
-            why = error.detail if isinstance(error, InnerJobError) else str(error)
-            log.warning("the node's status is not declared: %s", sanitize_excerpt(why))
+            reason = error.detail if isinstance(error, InnerJobError) else str(error)
+            log.warning("could not report the node's status: %s", sanitize_excerpt(reason))
             self._reported = None
             if isinstance(error, HubError) and error.status == HTTPStatus.UNAUTHORIZED:
                 self._sign_in_at_s = now_s
-            self._retry_at_s, self._backoff_s = (
-                now_s + self._backoff_s,
-                min(2 * self._backoff_s, MAX_REFRESH_INTERVAL_S),
-            )
+            self._retry_at_s = now_s + self._backoff_s
+            self._backoff_s = min(2 * self._backoff_s, MAX_REFRESH_INTERVAL_S)
 
     def _report(self, now_s: float) -> None:
         if self._observed is None or now_s >= self._refresh_at_s:
@@ -86,23 +84,22 @@ class StatusReporter:
                 if observed == self._observed
                 else POLL_INTERVAL_S
             )
-            self._observed, self._reported, self._refresh_at_s = (
-                observed,
-                None,
-                now_s + self._refresh_interval_s,
-            )
+            self._observed, self._reported = observed, None
+            self._refresh_at_s = now_s + self._refresh_interval_s
         if self._hub is None or now_s >= self._sign_in_at_s:
             hub = self._sign_in()
             if self._hub is not None:
                 self._hub.close()
             # All summaries again, for a hub that was restored from a backup.
             self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
-        news = {site.name: load_heartbeat(self._news_folder, site.name) for site in self._observed.sites}
-        status = merge_heartbeats(self._observed, news, self._clock.now_unix_s())
+        heartbeats = {
+            site.name: load_heartbeat(self._heartbeat_folder, site.name) for site in self._observed.sites
+        }
+        status = merge_heartbeats(self._observed, heartbeats, self._clock.now_unix_s())
         if status != self._reported:
             self._hub.report_sites(self._node, status)
             self._reported = status
-        shared = {name: each.summary for name, each in news.items() if each and each.summary}
+        shared = {name: each.summary for name, each in heartbeats.items() if each and each.summary}
         self._summaries = {name: sent for name, sent in self._summaries.items() if sent == shared.get(name)}
         if now_s >= self._summaries_at_s:
             self._summaries_at_s = now_s
@@ -113,18 +110,20 @@ class StatusReporter:
 
 
 def merge_heartbeats(
-    observed: NetworkStatus, news: Mapping[str, SiteHeartbeat | None], now_unix_s: float
+    observed: NetworkStatus, heartbeats: Mapping[str, SiteHeartbeat | None], now_unix_s: float
 ) -> NetworkStatus:
     """What is seen now, and for the rest what each site said in its last job."""
 
     def merge_site(site: SiteStatus) -> SiteStatus:
-        heartbeat = news.get(site.name) or SiteHeartbeat(name=site.name)
-        ends_unix_s = heartbeat.certificate_expires_unix_s
-        expires_soon = ends_unix_s is not None and ends_unix_s < now_unix_s + RENEWAL_WINDOW_DAYS * DAY_S
+        heartbeat = heartbeats.get(site.name) or SiteHeartbeat(name=site.name)
+        expires_unix_s = heartbeat.certificate_expires_unix_s
+        expires_soon = (
+            expires_unix_s is not None and expires_unix_s < now_unix_s + RENEWAL_WINDOW_DAYS * DAY_S
+        )
         return SiteStatus(
             name=site.name,
             problem=site.problem or heartbeat.problem or ("certificate_expiring" if expires_soon else None),
-            certificate_expires_unix_s=ends_unix_s,
+            certificate_expires_unix_s=expires_unix_s,
             shares_summary=heartbeat.summary is not None,
         )
 

@@ -39,8 +39,8 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     deployment = read_deployment(config)
     chain = JsonRpcChainView(config.rpc_url, deployment)
     round_number = chain.task(task).rounds_requested
-    with open_node_database(config) as record:
-        message = _find_recorded_message(record, task, round_number, chain.round(task, round_number))
+    with open_node_database(config) as database:
+        message = _find_recorded_message(database, task, round_number, chain.round(task, round_number))
     signature = (
         [] if isinstance(message, Opening | Reveal) else [build_signer(config, deployment).sign(message)]
     )
@@ -51,30 +51,30 @@ def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) ->
     except ContractRevertError as error:
         if error.reason != "AlreadySent":
             raise NodeRefusalError(
-                "chain_refused", f"the chain refuses the {kind}: {error.reason}"
+                "chain_refused", f"the contract rejected the {kind}: {error.reason}"
             ) from error
         transaction = None
     return Submission(task, round_number, kind, transaction)
 
 
 def _find_recorded_message(
-    record: NodeDatabase, task: int, round_number: int, facts: RoundView
+    database: NodeDatabase, task: int, round_number: int, round_state: RoundView
 ) -> Proposal | Opening | Commit | Reveal | Attestation:
-    key = task, round_number, facts.context
-    match facts.phase:
-        case Phase.TRAINING if trained := record.find(StoredProposal, *key):
-            return trained.opening.proposal(facts.parent_digest)
-        case Phase.OPENING if trained := record.find(StoredProposal, *key):
+    key = task, round_number, round_state.context
+    match round_state.phase:
+        case Phase.TRAINING if trained := database.find(StoredProposal, *key):
+            return trained.opening.proposal(round_state.parent_digest)
+        case Phase.OPENING if trained := database.find(StoredProposal, *key):
             return trained.opening
-        case Phase.COMMITTING if vote := record.find(StoredVote, *key):
+        case Phase.COMMITTING if vote := database.find(StoredVote, *key):
             return vote.commit
-        case Phase.REVEALING if vote := record.find(StoredVote, *key):
+        case Phase.REVEALING if vote := database.find(StoredVote, *key):
             return vote.reveal
-        case Phase.ATTESTING if attested := record.find(StoredAttestation, *key):
+        case Phase.ATTESTING if attested := database.find(StoredAttestation, *key):
             return attested.attestation
-    if facts.phase is Phase.NONE or facts.phase.closed:
+    if round_state.phase is Phase.NONE or round_state.phase.closed:
         raise NodeRefusalError("wrong_phase", f"no round of task {task} is open")
     raise NodeRefusalError(
         "not_recorded",
-        f"this node has recorded no answer for phase {facts.phase.label} of round {round_number}",
+        f"this node has recorded no message for phase {round_state.phase.label} of round {round_number}",
     )

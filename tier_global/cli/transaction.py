@@ -12,7 +12,7 @@ from collegium.chain.transactions import CallData
 from tier_global.errors import ChainUnavailableError, NodeRefusalError
 from tier_global.keys import SigningKey
 
-BLOCK_PATIENCE_S = 120.0
+CONFIRMATION_TIMEOUT_S = 120.0
 """How long a command waits for the chain to show what was sent."""
 
 
@@ -33,7 +33,9 @@ def transact(rpc: Rpc, chain_id: int, contract: str, data: str, payer: SigningKe
     """
     sender = TransactionSender(rpc, chain_id, payer.reveal(), max_fee_wei=None)
     try:
-        receipt = sender.transact(CallData(contract, data), after_pending=True, timeout_s=BLOCK_PATIENCE_S)
+        receipt = sender.transact(
+            CallData(contract, data), after_pending=True, timeout_s=CONFIRMATION_TIMEOUT_S
+        )
     except InsufficientFundsError as error:
         raise NodeRefusalError("no_gas", str(error)) from error
     except TransactionFailedError as error:

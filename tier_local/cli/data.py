@@ -10,16 +10,19 @@ from collegium.cli.output import JsonOption, print_result
 from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
 
-data_app = typer.Typer(help="A hospital's records: see what a trainer makes of them.", no_args_is_help=True)
+data_app = typer.Typer(
+    help="Validate a hospital's records and prepare them for training.", no_args_is_help=True
+)
 
 FilesArgument = Annotated[
-    list[Path], typer.Argument(help="JSON lines, JSON, CSV, TSV, Parquet or Arrow, packed or not.")
+    list[Path],
+    typer.Argument(help="Data files: JSON Lines, JSON, CSV, TSV, Parquet or Arrow, optionally compressed."),
 ]
 ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
-        metavar="WHAT=NAME",
-        help="A column by its name: prompt=Question, answer=Reply, stratum=Ward, options=a,b,c,d.",
+        metavar="FIELD=COLUMN",
+        help="Map a field to a column: prompt=Question, answer=Reply, stratum=Ward, options=a,b,c,d.",
     ),
 ]
 
@@ -27,11 +30,12 @@ ColumnOption = Annotated[
 @data_app.command()
 def check(
     files: FilesArgument,
-    task: Annotated[Path, typer.Option(help="The task, or a draft of it.")],
-    model_cache: Annotated[Path, typer.Option(help="The folder of base models.")],
+    task: Annotated[Path, typer.Option(help="The task spec or a task draft.")],
+    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models.")],
     column: ColumnOption = None,
     show: Annotated[
-        int | None, typer.Option(min=1, help="Show the record at this line, and not a made-up one.")
+        int | None,
+        typer.Option(min=1, help="Preview the real record at this line instead of a synthetic one."),
     ] = None,
     out: Annotated[
         Path | None, typer.Option(help="Write the hospital's train.jsonl and heldout.jsonl into this folder.")
@@ -49,10 +53,10 @@ def check(
 
     with handle_errors(as_json):
         spec, folder = read_task(task, model_cache)
-        named = parse_column_options(column or ())
-        layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
+        columns = parse_column_options(column or ())
+        layouts = {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
         if show is not None and len(layouts) > 1:
-            raise InvalidInputError("--show takes a record of one file")
+            raise InvalidInputError("--show works with only one data file")
         # Imported late, so that invalid files are rejected before the slow import of transformers.
         from tier_local.data.check import DataChecker, write_split
         from tier_local.data.check_report import build_check_report, format_check_report
@@ -63,8 +67,8 @@ def check(
         checker = DataChecker(spec.data, load_tokenizer(folder))
         checked = checker.check(layouts, _print_progress)
         if not checked.lines:
-            facts = build_check_report(layouts, spec.data, checked, None)
-            raise InvalidInputError(f"no record is usable\n{format_check_report(facts)}")
+            report = build_check_report(layouts, spec.data, checked, None)
+            raise InvalidInputError(f"no record is usable\n{format_check_report(report)}")
         if show is None:
             record = checker.preview_synthetic(
                 checked.lines[0], any("options" in each.columns for each in layouts.values())
@@ -72,16 +76,16 @@ def check(
         else:
             record = checker.preview_row(*next(iter(layouts.items())), show)
         split = None if out is None else write_split(checked, out)
-    facts = build_check_report(layouts, spec.data, checked, split)
-    shown = "a made-up record" if show is None else f"the record at {show}"
-    words = [
-        format_check_report(facts),
-        f"{shown}, of which the model learns what is between ⟦ and ⟧:",
+    report = build_check_report(layouts, spec.data, checked, split)
+    title = "a synthetic record" if show is None else f"the record at {show}"
+    lines = [
+        format_check_report(report),
+        f"{title}; the loss is computed on the text between ⟦ and ⟧:",
         "",
         record,
         "",
     ]
-    print_result(facts | {"shown": record}, "\n".join(words), as_json)
+    print_result(report | {"shown": record}, "\n".join(lines), as_json)
 
 
 def _print_progress(records: int) -> None:

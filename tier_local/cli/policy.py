@@ -15,15 +15,16 @@ if TYPE_CHECKING:
     from tier_local.policy.egress import EgressRow
     from tier_local.policy.schema import Policy, Refusal
 
-policy_app = typer.Typer(help="A hospital's own policy.", no_args_is_help=True)
-egress_app = typer.Typer(help="What left the hospital.", no_args_is_help=True)
+policy_app = typer.Typer(help="Validate and explain a hospital's policy.", no_args_is_help=True)
+egress_app = typer.Typer(help="Inspect the log of data that left the hospital.", no_args_is_help=True)
 
 PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The policy file.")]
 StateArgument = Annotated[
     Path, typer.Argument(metavar="FOLDER", readable=False, help="The site's state folder.")
 ]
 SpecOption = Annotated[
-    Path | None, typer.Option("--spec", help="A task spec; what refuses it now is said, with exit code 3.")
+    Path | None,
+    typer.Option("--spec", help="Check this task spec too; exit with 3 if a rule refuses it now."),
 ]
 
 
@@ -33,7 +34,7 @@ def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = F
     policy = _load_policy(file, as_json)
     data = {"site": policy.site, "digest": policy.digest}
     _require_permitted(file, policy, spec, as_json)
-    print_result(data, f"{file} is a policy of {policy.site}; its digest is {policy.digest}", as_json)
+    print_result(data, f"{file} is a valid policy for {policy.site}; its digest is {policy.digest}", as_json)
 
 
 @policy_app.command()
@@ -42,11 +43,11 @@ def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption =
     from tier_local.policy.description import describe_policy
 
     policy = _load_policy(file, as_json)
-    words = describe_policy(policy)
+    description = describe_policy(policy)
     if not as_json:
-        typer.echo("\n".join(words))
+        typer.echo("\n".join(description))
     _require_permitted(file, policy, spec, as_json)
-    data = {"site": policy.site, "digest": policy.digest, "permits": words}
+    data = {"site": policy.site, "digest": policy.digest, "permits": description}
     print_result(data, "this task is permitted now" if spec is not None else "", as_json)
 
 
@@ -55,7 +56,7 @@ def show(folder: StateArgument, as_json: JsonOption = False) -> None:
     """List what left and what was begun, oldest first, and the newest row's hash to write down."""
     rows = _load_rows(folder, as_json)
     head = rows[-1].hash if rows else None
-    lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, the newest row's hash is {head}"]
+    lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, head hash {head}"]
     data = {"rows": [row.model_dump(mode="json") for row in rows], "head": head}
     print_result(data, "\n".join(lines), as_json)
 
@@ -67,15 +68,15 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
 
     rows = _load_rows(folder, as_json)
     try:
-        found = verify_log(folder, rows)
+        findings = verify_log(folder, rows)
     except (OSError, ValueError) as error:
         fail(ExitCode.FAILED, f"{folder}: {error}", as_json)
-    if found:
-        tampering = [{"kind": each.kind, "first": each.first, "last": each.last} for each in found]
-        words = "\n".join(f"{each.kind}: {each.sentence}" for each in found)
-        fail(ExitCode.FAILED, words, as_json, {"tampering": tampering})
+    if findings:
+        tampering = [{"kind": each.kind, "first": each.first, "last": each.last} for each in findings]
+        description = "\n".join(f"{each.kind}: {each.sentence}" for each in findings)
+        fail(ExitCode.FAILED, description, as_json, {"tampering": tampering})
     head = rows[-1].hash if rows else None
-    print_result({"rows": len(rows), "head": head}, f"{len(rows)} rows are as they were written", as_json)
+    print_result({"rows": len(rows), "head": head}, f"{len(rows)} rows are intact", as_json)
 
 
 def _become_owner(path: Path, as_json: bool) -> None:
@@ -101,10 +102,10 @@ def _load_policy(file: Path, as_json: bool) -> "Policy":
 def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_json: bool) -> None:
     if spec_file is None:
         return
-    found = list(_find_refusals(file, policy, spec_file, as_json))
-    if found:
-        words = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in found)
-        fail(ExitCode.REFUSED, words, as_json, {"rules": [each.rule.value for each in found]})
+    findings = list(_find_refusals(file, policy, spec_file, as_json))
+    if findings:
+        description = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in findings)
+        fail(ExitCode.REFUSED, description, as_json, {"rules": [each.rule.value for each in findings]})
 
 
 def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
@@ -143,10 +144,12 @@ def _format_row(row: "EgressRow") -> str:
 
     entry = row.entry
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")
-    where = f"{row.number}  {stamp}  task {entry.task_digest[:10]}"
+    prefix = f"{row.number}  {stamp}  task {entry.task_digest[:10]}"
     if isinstance(entry, TrainingEvent):
-        return f"{where}  began {entry.steps} steps"
-    parts = ", ".join(f"{part.kind} of {part.size_bytes} bytes {part.digest}" for part in entry.payloads)
-    release = entry.privacy_cost
-    spent = "" if release is None else f", ε of the year {release.annual_epsilon:.2f} at δ {release.delta:g}"
-    return f"{where}  to {entry.recipient}: {parts}{spent}"
+        return f"{prefix}  started {entry.steps} training steps"
+    payloads = ", ".join(
+        f"{payload.kind} of {payload.size_bytes} bytes {payload.digest}" for payload in entry.payloads
+    )
+    cost = entry.privacy_cost
+    spent = "" if cost is None else f", annual ε {cost.annual_epsilon:.2f} at δ {cost.delta:g}"
+    return f"{prefix}  to {entry.recipient}: {payloads}{spent}"

@@ -9,11 +9,10 @@ from collegium.cli.output import JsonOption, print_result
 from collegium.system.files import atomic_write
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption, FilesArgument
+from tier_local.cli.model import CacheOption
 from tier_local.errors import InvalidInputError
 
-app = typer.Typer(help="Write a task, and make its first adapter.", no_args_is_help=True)
-
-CacheOption = Annotated[Path, typer.Option(help="The folder of base models.")]
+app = typer.Typer(help="Draft a task and create its initial adapter.", no_args_is_help=True)
 
 
 @app.command()
@@ -23,7 +22,7 @@ def draft(
         str, typer.Option(help="hub:NAME, package:NAME, folder:NAME, or the path of a model's folder.")
     ],
     model_cache: CacheOption,
-    out: Annotated[Path, typer.Option(help="Where the draft goes: a file that ends with .toml.")],
+    out: Annotated[Path, typer.Option(help="New .toml file for the draft.")],
     column: ColumnOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -35,12 +34,12 @@ def draft(
 
     with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
-            raise InvalidInputError(f"--out {out}: a new file is needed, with a name that ends with .toml")
-        named = parse_column_options(column or ())
-        layouts = {file: Layout.detect(file, named) for file in map(RowFile.detect, files)}
+            raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
+        columns = parse_column_options(column or ())
+        layouts = {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
         source = models.resolve_source(model, model_cache)
-        take = models.add if source.kind == "hub" else models.resolve_digest
-        folder = models.model_path(take(source, model_cache), model_cache)
+        get_digest = models.add if source.kind == "hub" else models.resolve_digest
+        folder = models.model_path(get_digest(source, model_cache), model_cache)
         # Imported late, so that invalid files are rejected before the slow import of transformers.
         from tier_local.data import drafts
         from tier_local.training.encoding import load_tokenizer
@@ -49,17 +48,17 @@ def draft(
         atomic_write(out, text.encode())
     print_result(
         {"draft": str(out)},
-        f"{out} is written; read it, and then: collegium task init-adapter --draft {out} "
-        f"--model-cache {model_cache} --out FOLDER; `collegium task create` can do that too",
+        f"wrote {out}; review it, then run: collegium task init-adapter --draft {out} "
+        f"--model-cache {model_cache} --out FOLDER (or `collegium task create --draft`)",
         as_json,
     )
 
 
 @app.command()
 def init_adapter(
-    draft: Annotated[Path, typer.Option(help="The draft, in TOML or JSON.")],
+    draft: Annotated[Path, typer.Option(help="The task draft, in TOML or JSON.")],
     model_cache: CacheOption,
-    out: Annotated[Path, typer.Option(help="The folder for task.json and the first adapter.")],
+    out: Annotated[Path, typer.Option(help="Output folder for task.json and the initial adapter.")],
     as_json: JsonOption = False,
 ) -> None:
     """Complete a draft: the base model's digest, and the adapter that the first round starts from."""
@@ -80,8 +79,8 @@ def init_adapter(
             "step_memory_bytes": memory_bytes,
             "step_core_seconds": core_s,
         },
-        f"the task is {task}, its first adapter {adapter}\ndigest {spec.digest}\n"
-        f"a step takes a hospital up to about {memory_bytes / 1e9:.1f} GB of memory beside the model, "
-        f"and without a GPU {core_s:.0f} s of a processor core",
+        f"wrote the task spec {task} and the initial adapter {adapter}\ndigest {spec.digest}\n"
+        f"a training step needs up to about {memory_bytes / 1e9:.1f} GB of memory besides the model, "
+        f"and {core_s:.0f} CPU core-seconds without a GPU",
         as_json,
     )

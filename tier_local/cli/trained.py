@@ -14,6 +14,7 @@ from collegium.cli.output import JsonOption, print_result, progress_bars
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption
+from tier_local.cli.model import CacheOption
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
 
@@ -32,10 +33,9 @@ _LIBRARY_ENVIRONMENT = {
     "OMP_WAIT_POLICY": "passive",
 }
 
-TaskOption = Annotated[Path, typer.Option(help="The task, task.json.")]
-CacheOption = Annotated[Path, typer.Option(help="The folder of base models.")]
+TaskOption = Annotated[Path, typer.Option(help="The task spec (task.json).")]
 ThreadsOption = Annotated[
-    int | None, typer.Option(min=1, help="Threads to compute with; without it one for each core.")
+    int | None, typer.Option(min=1, help="Number of CPU threads. Default: one per core.")
 ]
 
 
@@ -44,21 +44,25 @@ def evaluate(
     task: TaskOption,
     records: Annotated[
         Path,
-        typer.Option(help="Test records, which no model has learnt from, as data check reads them."),
+        typer.Option(help="Test records not used in training, in any format that `data check` reads."),
     ],
     model_cache: CacheOption,
-    adapter: Annotated[list[str] | None, typer.Option(help="NAME=FILE, once for every adapter.")] = None,
+    adapter: Annotated[
+        list[str] | None, typer.Option(help="An adapter to evaluate, as NAME=FILE. Repeatable.")
+    ] = None,
     column: ColumnOption = None,
     medical_set: Annotated[
-        MedicalSet | None, typer.Option(help="The records are this published set, not the task's own kind.")
+        MedicalSet | None, typer.Option(help="Read --records as this public medical benchmark.")
     ] = None,
-    limit: Annotated[int | None, typer.Option(min=1, help="Measure only so many, from all over.")] = None,
-    written: Annotated[
-        int, typer.Option(min=0, help="Of conversations: so many answers are written and compared.")
+    limit: Annotated[
+        int | None, typer.Option(min=1, help="Evaluate only this many records, spread over the file.")
+    ] = None,
+    num_generated: Annotated[
+        int, typer.Option(min=0, help="For chat data: number of completions to generate and score.")
     ] = 32,
-    answers: Annotated[
+    num_samples: Annotated[
         int,
-        typer.Option(min=0, help="Show so many records with what each model answers: for public ones only."),
+        typer.Option(min=0, help="Print this many records with each model's completion. Public data only."),
     ] = 0,
     threads: ThreadsOption = None,
     as_json: JsonOption = False,
@@ -71,22 +75,26 @@ def evaluate(
 
     with handle_errors(as_json):
         if medical_set and column:
-            raise InvalidInputError("the columns of a --medical-set are known; leave out --column")
+            raise InvalidInputError("--column cannot be combined with --medical-set")
         spec = commands.read_spec(task)
         files = parse_named_files(adapter or (), "--adapter", reserved=["base"])
         adapters = {name: commands.load_adapter_tensors(spec, file, name) for name, file in files.items()}
-        found = (
+        test_records = (
             load_benchmark(records, medical_set)
             if medical_set
             else load_records(records, column or (), spec.data)
         )
         folder = _prepare_base_model(spec, model_cache)
-        # Late, as in ``commands.genesis``.
+        # Imported late, so that invalid input is rejected before the slow import of torch.
         from tier_local.evaluation import evaluation
 
-        amounts = evaluation.EvaluationLimits(max_records=limit, num_generated=written, num_samples=answers)
-        with progress_bars() as say:
-            report = evaluation.evaluate(spec, folder, adapters, found, amounts, _thread_count(threads), say)
+        limits = evaluation.EvaluationLimits(
+            max_records=limit, num_generated=num_generated, num_samples=num_samples
+        )
+        with progress_bars() as on_progress:
+            report = evaluation.evaluate(
+                spec, folder, adapters, test_records, limits, _thread_count(threads), on_progress
+            )
     # By way of text, which has null for what is not finite.
     print_result(json.loads(report.model_dump_json()), _format_report(report), as_json)
 
@@ -96,16 +104,20 @@ def export(
     task: TaskOption,
     adapter: Annotated[Path, typer.Option(help="The trained adapter.")],
     model_cache: CacheOption,
-    out: Annotated[Path, typer.Option(help="The folder to write.")],
+    out: Annotated[Path, typer.Option(help="Output folder.")],
     base: Annotated[
         str | None,
         typer.Option(
-            help="The base model's name where the adapter will be used: a hub's NAME or NAME@REVISION, or a "
-            "folder. Of a base model from a hub the task says it."
+            help="Where users of the adapter find the base model: a Hugging Face NAME or NAME@REVISION, or a "
+            "folder. Default: the task's base model, if it is from Hugging Face."
         ),
     ] = None,
-    merged: Annotated[bool, typer.Option(help="Write one whole model instead, which needs no base.")] = False,
-    rounds: Annotated[int | None, typer.Option(min=0, help="For the card: rounds behind it.")] = None,
+    merged: Annotated[
+        bool, typer.Option(help="Merge the adapter into the base model and write the full model.")
+    ] = False,
+    rounds: Annotated[
+        int | None, typer.Option(min=0, help="Number of rounds trained, for the model card.")
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Write a folder that PEFT or transformers loads on any machine, with template and end token."""
@@ -118,22 +130,24 @@ def export(
         name = None if merged else _base_name(spec, base)
         folder = _prepare_base_model(spec, model_cache)
         make_output_folder(out)
-        # Late, as in ``commands.genesis``.
-        from tier_local.training import export as take_home
+        # Imported late, so that invalid input is rejected before the slow import of torch.
+        from tier_local.training import export as exporter
 
         if name is None:
-            take_home.export_merged(spec, tensors, folder, rounds, out)
+            exporter.export_merged(spec, tensors, folder, rounds, out)
         else:
-            take_home.export_adapter(spec, tensors, folder, take_home.BaseModelName(*name), rounds, out)
-    print_result({"folder": str(out)}, f"{out / 'README.md'} says how to use it", as_json)
+            exporter.export_adapter(spec, tensors, folder, exporter.BaseModelName(*name), rounds, out)
+    print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
 
 
 @trained_app.command()
 def chat(
     task: TaskOption,
     model_cache: CacheOption,
-    adapter: Annotated[Path | None, typer.Option(help="The trained adapter; the base model without.")] = None,
-    compare: Annotated[bool, typer.Option(help="Let the base model answer too.")] = False,
+    adapter: Annotated[
+        Path | None, typer.Option(help="The trained adapter. Default: the base model alone.")
+    ] = None,
+    compare: Annotated[bool, typer.Option(help="Also show the base model's completion.")] = False,
     threads: ThreadsOption = None,
 ) -> None:
     """Ask a model in the terminal, or one question by a pipe: echo Why? | collegium local chat …"""
@@ -145,46 +159,46 @@ def chat(
             {} if adapter is None else {"adapter": commands.load_adapter_tensors(spec, adapter, "adapter")}
         )
         folder = _prepare_base_model(spec, model_cache)
-        # Late, as in ``commands.genesis``.
+        # Imported late, so that invalid input is rejected before the slow import of torch.
         from tier_local.evaluation.chat import ChatSession
         from tier_local.evaluation.comparison import BASE, ModelComparison
 
         models = ModelComparison(spec, spec.data, folder, tensors, _thread_count(threads))
         names = [BASE, *tensors] if compare or not tensors else list(tensors)
-        talks = {name: ChatSession(models, name, spec.data) for name in names}
-        for question in _read_prompts():
-            for name, talk in talks.items():
-                if len(talks) > 1:
+        sessions = {name: ChatSession(models, name, spec.data) for name in names}
+        for prompt in _read_prompts():
+            for name, session in sessions.items():
+                if len(sessions) > 1:
                     typer.secho(f"{name}: ", bold=True, nl=False)
-                talk.send(question, lambda text: typer.echo(sanitize_text(text), nl=False))
+                session.send(prompt, lambda text: typer.echo(sanitize_text(text), nl=False))
                 typer.echo()
 
 
 def _read_prompts() -> Iterator[str]:
     """What is typed, line by line, until an empty line; or all that comes by a pipe as one question."""
     if not sys.stdin.isatty():
-        question = sys.stdin.read().strip()
-        if not question:
-            raise InvalidInputError("there is no question on the standard input")
-        yield question
+        prompt = sys.stdin.read().strip()
+        if not prompt:
+            raise InvalidInputError("the prompt on stdin is empty")
+        yield prompt
         return
     with suppress(EOFError):
-        while question := input("> ").strip():
-            yield question
+        while prompt := input("> ").strip():
+            yield prompt
 
 
-def _base_name(spec: "TaskSpec", said: str | None) -> tuple[str, str | None]:
+def _base_name(spec: "TaskSpec", requested: str | None) -> tuple[str, str | None]:
     """What the base model is called on other machines, and its revision there."""
-    if said is not None and Path(said).is_dir():
-        return str(Path(said).resolve()), None
-    if said is not None:
-        name, _, revision = said.partition("@")
+    if requested is not None and Path(requested).is_dir():
+        return str(Path(requested).resolve()), None
+    if requested is not None:
+        name, _, revision = requested.partition("@")
         return name, revision or None
     source = spec.base_model.source
     if source.kind != "hub":
         raise InvalidInputError(
-            f"other machines do not know the base model {source}: say with --base what it is called there, "
-            "or take --merged, which needs no base model"
+            f"other machines cannot find the base model {source}: pass its name there with --base, "
+            "or use --merged, which needs no base model"
         )
     return source.name, source.revision
 
@@ -199,16 +213,16 @@ def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path:
     return models.find(spec.base_model, model_cache)
 
 
-def _thread_count(said: int | None) -> int:
+def _thread_count(requested: int | None) -> int:
     """What was said, or torch's own choice: a thread for each core, or ``OMP_NUM_THREADS``."""
     import torch
 
-    return said or torch.get_num_threads()
+    return requested or torch.get_num_threads()
 
 
 _HEADINGS = {
     "accuracy": "accuracy",
-    "leaderboard_accuracy": "accuracy as the board reads it",
+    "leaderboard_accuracy": "accuracy (leaderboard method)",
     "loss_nats": "loss (nats)",
     "exact_match": "exact match",
     "chrf": "chrF",
@@ -216,29 +230,31 @@ _HEADINGS = {
 
 
 def _format_report(report: "EvaluationReport") -> str:
-    left_out = f", {report.too_long} left out because they are too long" if report.too_long else ""
-    lines = [f"{report.records} records{left_out}; in brackets 95 % intervals"]
+    skipped = f", {report.too_long} skipped as too long" if report.too_long else ""
+    lines = [f"{report.records} records{skipped}; 95% confidence intervals in brackets"]
     if report.majority_baseline is not None:
-        lines.append(f"always the commonest answer: accuracy {report.majority_baseline:.3f}")
+        lines.append(f"majority baseline: accuracy {report.majority_baseline:.3f}")
     metrics = next(iter(report.models.values()))
     for metric in metrics:
-        of_written = f", of {report.generated} written answers" if metric in ("exact_match", "chrf") else ""
-        lines.append(f"\n{_HEADINGS[metric]}{of_written}")
+        suffix = (
+            f", over {report.generated} generated completions" if metric in ("exact_match", "chrf") else ""
+        )
+        lines.append(f"\n{_HEADINGS[metric]}{suffix}")
         width = max(map(len, report.models))
-        for name, figures in report.models.items():
-            figure = figures[metric]
-            line = f"  {name:{width}}  {_format_interval(figure)}"
-            if figure.delta_vs_base is not None:
-                line += f"   against base: {_format_interval(figure.delta_vs_base, '+')}"
+        for name, results in report.models.items():
+            result = results[metric]
+            line = f"  {name:{width}}  {_format_interval(result)}"
+            if result.delta_vs_base is not None:
+                line += f"   vs. base: {_format_interval(result.delta_vs_base, '+')}"
             lines.append(line)
-    for shown in report.samples:
-        lines += ["", f"question: {shown.prompt}", f"in the file: {shown.reference}"]
-        lines += [f"{name}: {text}" for name, text in shown.completions.items()]
+    for sample in report.samples:
+        lines += ["", f"prompt: {sample.prompt}", f"reference: {sample.reference}"]
+        lines += [f"{name}: {text}" for name, text in sample.completions.items()]
     # Models say what others taught them.
     return sanitize_text("\n".join(lines))
 
 
-def _format_interval(found: "Interval", sign: str = "") -> str:
-    if found.low is None or found.high is None:
-        return f"{found.value:{sign}.3f} [too few unlike values]"
+def _format_interval(interval: "Interval", sign: str = "") -> str:
+    if interval.low is None or interval.high is None:
+        return f"{found.value:{sign}.3f} [too few distinct values]"
     return f"{found.value:{sign}.3f} [{found.low:{sign}.3f}, {found.high:{sign}.3f}]"

@@ -285,7 +285,7 @@ def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: 
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     assert operator.say("approve", "--task", task)[0] == 0
     monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
-    monkeypatch.setattr("tier_global.cli.membership.BLOCK_PATIENCE_S", 0.0, raising=False)
+    monkeypatch.setattr("tier_global.cli.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
 
     for command in (
         ("rotate", "--new-key-file", str(operator.folder / "new.key")),
@@ -419,7 +419,7 @@ def test_a_wrong_token_is_refused(
     assert "another" not in said
 
 
-# node hand-in
+# node submit
 
 
 def test_a_node_hands_in_every_answer_without_the_hub(
@@ -450,7 +450,7 @@ def test_a_node_hands_in_every_answer_without_the_hub(
 
     def hand_in(payer: Path = rich) -> str:
         options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
-        return run.invoke(app, ["hand-in", *options], catch_exceptions=False).output
+        return run.invoke(app, ["submit", *options], catch_exceptions=False).output
 
     def play(*steps: Any) -> None:
         for step in steps:

@@ -110,7 +110,7 @@ def measured(*arguments: object) -> Any:
 
 def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: Path) -> None:
     files = ("--task", taught.task, "--records", taught.records, "--model-cache", taught.cache)
-    report = measured(*files, "--adapter", f"taught={taught.adapter}", "--answers", 2)
+    report = measured(*files, "--adapter", f"taught={taught.adapter}", "--num-samples", 2)
     assert (report["records"], report["generated"], report["too_long"]) == (8, 8, 0)
     base, better = report["models"]["base"], report["models"]["taught"]
     assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
@@ -166,7 +166,7 @@ def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> No
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, rows)))
     report = measured(
         *("--task", taught.task, "--records", tmp_path / "set.jsonl", "--model-cache", taught.cache),
-        *("--medical-set", "medqa", "--adapter", f"taught={taught.adapter}", "--answers", 8),
+        *("--medical-set", "medqa", "--adapter", f"taught={taught.adapter}", "--num-samples", 8),
     )
     assert (report["records"], report["majority_baseline"]) == (8, 0.5)
     for name, figures in report["models"].items():
