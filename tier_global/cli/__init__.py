@@ -1,1 +1,1 @@
-"""``collegium node …``: the commands of a node's operator."""
+"""`collegium node`: the commands of a node's operator."""

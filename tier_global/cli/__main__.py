@@ -1,4 +1,4 @@
-"""``python -m tier_global.cli``: the node's commands, as its own processes start them."""
+"""`python -m tier_global.cli`: the node's commands, as subprocesses of `collegium node start`."""
 
 from tier_global.cli.main import app
 

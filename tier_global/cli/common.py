@@ -1,4 +1,4 @@
-"""How the node's commands answer: a sentence, or one JSON envelope with ``--json``; exit codes."""
+"""Options and error handling shared by the node's commands."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -23,7 +23,7 @@ ConfigOption = Annotated[
 
 
 class NodePart(StrEnum):
-    """What ``collegium node start`` runs."""
+    """A service that `collegium node start` can run."""
 
     SIGNER = "signer"
     SUPERNODE = "supernode"
@@ -32,7 +32,7 @@ class NodePart(StrEnum):
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """What goes wrong becomes a sentence and an exit code."""
+    """Re-raise expected errors from the block as a `CommandError` with the matching exit code."""
     from collegium.client.errors import HubRejectedError, HubUnavailableError
     from contracts.errors import ProtocolError
     from tier_global.errors import NodeRefusalError, SetupError, TierGlobalError

@@ -1,4 +1,4 @@
-"""``collegium node doctor``: all that a round will need of a node; nothing is raised for what is found."""
+"""The checks of `collegium node doctor`. Problems are returned as failed checks, not raised."""
 
 import base64
 import ssl
@@ -37,11 +37,18 @@ from tier_global.supernode.supervisor import is_running, require_free_port
 
 _TIMEOUT_S = 20.0
 _MAX_ADAPTERS_PER_ROUND = 40
-"""On the node's disk at once, at most: sixteen proposals and what is made of them."""
+"""Upper limit on the adapters on disk at once: 16 proposals and the files derived from them."""
 
 
 def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
-    """Of the machine, the chain, the hub and the hospitals. With ``spec`` all must be ready for that task."""
+    """Check the node's machine, the chain, the hub and the hospitals.
+
+    Args:
+        config: The node's settings.
+        spec: A task that everything must be ready for. If None, a node that is not running or not admitted is
+            only a note.
+        with_hub: Whether to check the hub.
+    """
     not_ready = note if spec is None else failed
     adapter_bytes = 0 if spec is None else _MAX_ADAPTERS_PER_ROUND * spec.manifest.file_bytes
     checks = [check_sandbox(), check_disk_space(config.file.parent, adapter_bytes), _check_bundle(config)]
@@ -73,7 +80,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         checks.append(failed("council", f"{error}; check rpc_url in {config.file}"))
     if with_hub:
         try:
-            # What was found before a fault stays.
+            # `extend` keeps the checks that were yielded before an error.
             checks.extend(_check_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}; check hub_url in {config.file}"))
@@ -82,7 +89,12 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
-    """The spec that the chain names for a task, from the hub. Raises TierGlobalError, HubError."""
+    """Download a task's spec from the hub, by the digest recorded on chain.
+
+    Raises:
+        TierGlobalError: The node's files or the chain cannot be read.
+        HubError: The hub is unreachable or rejects the request.
+    """
     digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
     return TaskSpec.parse(
         connect_hub(config, request_token(config, load_signing_key(config))).spec_bytes(digest)
@@ -90,7 +102,11 @@ def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
 
 
 def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
-    """Who gives the orders, as the node's own endpoint says. Raises ChainUnavailableError."""
+    """Describe the council's address, threshold and members, as read from the node's own RPC endpoint.
+
+    Raises:
+        ChainUnavailableError: The endpoint cannot be read.
+    """
     members = ", ".join(chain.read(tuple[str, ...], "Council", "members"))
     threshold = chain.read(int, "Council", "threshold")
     return f"the council {deployment.council} on chain {deployment.chain_id}, {threshold} of {members}"
@@ -103,7 +119,7 @@ def _check_bundle(config: NodeConfig) -> Check:
 
 
 def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
-    """None where nothing runs, and nothing is in its way."""
+    """Check the running node; return None if it is not running but could start."""
     try:
         if not is_running(config):
             require_free_port(config)
@@ -151,7 +167,7 @@ def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check
         hub_unix_s = parsedate_to_datetime(date).timestamp()
     except ValueError:
         return note("clock", "the hub's response has no valid Date header")
-    # The hub says whole seconds, of some moment between the two.
+    # The Date header has whole seconds, and was set at some time between sending and receiving.
     ahead_s = max(0.0, sent_unix_s - hub_unix_s - 1) + min(0.0, received_unix_s - hub_unix_s)
     if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
         return ok("clock", "in sync with the hub")
@@ -161,7 +177,7 @@ def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check
 
 
 def _check_superlink(client: httpx.Client, url: str, public_key: str, is_admitted: bool) -> Check:
-    """Unsigned, so it changes nothing: the proxy refuses an unknown key, the SuperLink a known one."""
+    """Probe with a harmless unsigned request: the proxy rejects unknown keys, the SuperLink known ones."""
     path = f"{url.rstrip('/')}/v1/fleet/get-run"
     with client.stream("POST", path, headers={"flwr-public-key": public_key}) as response:
         is_from_proxy = response.headers.get("Content-Type", "").startswith("text/html")

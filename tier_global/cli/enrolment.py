@@ -1,7 +1,7 @@
-"""A network's statement about its keys, for the invite that it got from the council.
+"""Enrolment of a network with the invite that it received.
 
-The keys are made here and stay here; the statement holds their addresses, the Flower node's public key and
-the fingerprint of the NVFlare certificate.
+Private keys never leave this machine. The enrolment statement holds only their addresses, the Flower public
+key and the fingerprint of the NVFlare certificate.
 """
 
 from contracts.digests import sha256_digest
@@ -17,13 +17,21 @@ from tier_global.node.factory import read_deployment
 
 
 def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
-    """Sign the statement with the node's own account, and hand it in; its number and its check number.
+    """Sign the enrolment statement with the node's own account and submit it to the hub. Idempotent.
 
-    The same again gives the same. ``certificate`` is the fingerprint of the network's server.
+    Args:
+        config: The node's settings.
+        invite: The invite from the hub's admin.
+        account: The key of the node's own account.
+        certificate: Fingerprint of the NVFlare certificate of the network's server.
+
+    Returns:
+        The enrolment ID, and the check number to tell the hub's admin out of band.
 
     Raises:
-        NodeRefusalError: the key is not the account's.
-        SetupError, HubRejectedError, HubUnavailableError: a file is wrong, or the hub does not take it.
+        NodeRefusalError: `account` is not the node's account.
+        SetupError: A file that the settings name is missing or invalid.
+        HubError: The hub is unreachable or rejects the statement.
     """
     if account.address != config.address:
         raise NodeRefusalError(

@@ -54,7 +54,7 @@ OwnerFiles = Annotated[_OwnerFiles, _owner_files]
 
 @dataclass(frozen=True)
 class Group:
-    """A group as the registry has it."""
+    """A group's state in the registry contract."""
 
     group: int
     owner: str
@@ -93,7 +93,7 @@ def consent(
     expires_in_s: Annotated[int, typer.Option(min=60, help="Seconds until the consent expires.")] = 14
     * _DAY_S,
 ) -> CommandResult:
-    """Let the council admit a node to your group, once. It shares your seat and can lose your points."""
+    """Allow the council to admit one node to your group. It shares your seat and can lose your points."""
     from contracts.protocol.messages import GroupConsent
 
     fields = {"member": node, "signer": signer or node}

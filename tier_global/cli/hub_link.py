@@ -1,4 +1,4 @@
-"""The way from a node's commands to its hub."""
+"""Hub clients and API tokens for a node's commands."""
 
 from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
@@ -8,10 +8,10 @@ from tier_global.rounds.hub_client import HttpHub
 
 
 def connect_hub(config: NodeConfig, token: str | None) -> HttpHub:
-    """The hub, in the name of a token. Raises SetupError."""
+    """Create a client for the node's hub that authenticates with `token`, or not at all if it is None."""
     return HttpHub(config.hub_url, token, build_hub_transport(config))
 
 
 def request_token(config: NodeConfig, key: SigningKey) -> str:
-    """An operator's token, by signing in. Raises SetupError, and as ``sign_in``."""
+    """Sign in to the node's hub with `key` and return an operator token. See `sign_in` for errors."""
     return sign_in(config.hub_url, config.address, read_deployment(config), key, build_hub_transport(config))

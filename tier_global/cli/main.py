@@ -1,4 +1,4 @@
-"""``collegium node …``: a network runs its node, looks at it, and speaks for it. ``deploy`` adds ``init``."""
+"""`collegium node`: run and inspect a node. `deploy.network` adds the set-up commands."""
 
 from typing import Annotated
 
@@ -13,7 +13,7 @@ app = typer.Typer(
     help="Set up and run a network's node, and approve tasks. Admins list and admit nodes.",
     add_completion=False,
     no_args_is_help=True,
-    # A traceback would show the key that a function holds.
+    # Local variables in a traceback could include a private key.
     pretty_exceptions_show_locals=False,
 )
 
@@ -28,7 +28,7 @@ def doctor(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Try what a round will need: keys, chain, hub, clock, certificates, disk, server and hospitals."""
+    """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""
     with handle_errors(as_json):
         from tier_global.cli.doctor import fetch_spec, run_node_checks
         from tier_global.cli.settings import open_settings
@@ -44,7 +44,7 @@ def start(
     config: ConfigOption = None,
     parent: ParentOption = None,
 ) -> None:
-    """Run signer, SuperNode and the network's server until stopped; what dies is started again."""
+    """Run the signer, the SuperNode and the network's server, and restart any that crashes."""
     with handle_errors(as_json=False):
         from tier_global.cli.start import run_node
         from tier_global.logs import configure_logging
@@ -56,7 +56,7 @@ def start(
 
 @app.command(hidden=True)
 def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
-    """Hold the signing key, and sign messages of rounds on chain for the node; a part of `start`."""
+    """Run the signer, which holds the signing key and signs the node's round messages. Part of `start`."""
     import signal
     from contextlib import suppress
 
@@ -81,7 +81,7 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
 
 @app.command(hidden=True)
 def report_status(config: ConfigOption = None, parent: ParentOption = None) -> None:
-    """Keep telling the hub how the network's sites are; a part of `start`."""
+    """Report the status of the network's sites to the hub periodically. Part of `start`."""
     import signal
     from contextlib import suppress
 
@@ -94,7 +94,7 @@ def report_status(config: ConfigOption = None, parent: ParentOption = None) -> N
     try:
         settings = open_settings(config)
     except SetupError as error:
-        # Not as bad input, which would end the whole node.
+        # Not BAD_INPUT: on that exit code the supervisor stops the whole node.
         fail(ExitCode.FAILED, str(error), as_json=False)
     configure_logging()
     with suppress(KeyboardInterrupt):
@@ -115,7 +115,7 @@ def bundle(as_json: JsonOption = False) -> None:
 
 @app.command()
 def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Show who the node is, what the chain knows of it, what it has answered, and what kept it from more."""
+    """Show the node's identity, its state on chain, its recorded replies and its failures."""
     from tier_global.cli.settings import open_settings
     from tier_global.node.status import read_status
 

@@ -1,7 +1,7 @@
-"""What an operator says for a node: ``collegium node approve``, ``revoke``, ``rotate``, ``hand-in``.
+"""Commands with which an operator acts for a node: `collegium node approve`, `revoke`, `rotate` etc.
 
-Each command reads the node's own view of the chain, signs, and hands the message to the orchestrator, which
-relays it. With ``--payer-key-file`` it goes straight to the chain, and the orchestrator is not asked.
+A command that changes the chain's state reads the node's own RPC endpoint, signs a message, and has the hub
+relay it. With `--payer-key-file`, it sends the transaction itself and does not contact the hub.
 """
 
 import sys
@@ -51,7 +51,7 @@ def login(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Sign in with the node's key, for a token of its operator that lasts an hour."""
+    """Sign in with the node's key and save an operator token that is valid for one hour."""
     with handle_errors(as_json):
         from collegium.system.files import write_private
 
@@ -79,7 +79,7 @@ def approve(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """See that the task can be done here, show its terms as the chain has them, ask, and sign an approval."""
+    """Check that the network can run a task, show its on-chain terms, and sign an approval."""
     from collegium.system.checks import all_pass, format_checks
     from tier_global.cli.membership import load_signing_key
     from tier_global.node.factory import build_inner_process
@@ -127,7 +127,7 @@ def revoke(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take the approval of a task back: the node stops at once, also in a round that is open."""
+    """Revoke the approval of a task. The node stops working on it at once, even in an open round."""
     from tier_global.cli.membership import load_signing_key
 
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
@@ -149,7 +149,7 @@ def leave(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take back the approvals of all tasks that are not over, unless the node has a seat in an open round."""
+    """Revoke the approvals of all unfinished tasks. Fails while the node has a seat in an open round."""
     from tier_global.cli.membership import load_signing_key
 
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):
@@ -169,7 +169,7 @@ def fetch(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a task's newest adapter home: the one that the chain names, whatever the hub says."""
+    """Download a task's spec and latest adapter, verified against the digests on chain."""
     with handle_errors(as_json):
         from collegium.http.ca_bundle import load_ssl_context
         from collegium.system.privileges import create_folders, require_root_only
@@ -180,7 +180,7 @@ def fetch(
 
         with _signed_in(config) as (settings, token):
             task_state = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
-            # Both load certificates that the settings name, and keep them: root must not read those files.
+            # Both calls load and cache the certificates named in the settings, which root must not read.
             hub = connect_hub(settings, token)
             load_ssl_context()
         if task_state.parent_digest == task_state.terms.initial_adapter_digest:
@@ -214,7 +214,7 @@ def withdraw(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Tell the hub that consent to some records was withdrawn; it answers which models follow from them."""
+    """Report to the hub that consent for some records was withdrawn, and list the affected models."""
     with handle_errors(as_json):
         from collegium.client.api import Client
         from tier_global.cli.withdrawal import format_withdrawal, resolve_round
@@ -247,7 +247,7 @@ def rotate(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace the signing key, in the name of the node's own account."""
+    """Replace the node's signing key. The node's own account signs the change."""
     from tier_global.keys import create_key, read_key
 
     with handle_errors(as_json):
@@ -271,7 +271,7 @@ def submit(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Send the node's recorded answer of the present phase straight to the chain, without the hub."""
+    """Send the node's recorded message for the current phase directly to the chain, bypassing the hub."""
     with handle_errors(as_json):
         from tier_global.cli.settings import open_settings
         from tier_global.cli.submit import submit_recorded_message
@@ -295,7 +295,7 @@ def _expiry_unix_s(expires_in_s: int) -> int:
 def _open_member(
     config: Path | None, token_file: Path | None, payer_key_file: Path | None, as_json: bool
 ) -> "Iterator[tuple[Member, NodeConfig]]":
-    """The node that a command speaks for."""
+    """Yield the `Member` that a command acts for and its settings, and handle errors in the block."""
     with handle_errors(as_json):
         from collegium.system.text_file import read_text
         from tier_global.cli.hub_link import connect_hub, request_token
@@ -303,7 +303,7 @@ def _open_member(
         from tier_global.cli.settings import open_settings
         from tier_global.keys import read_key
 
-        # First: they are the caller's files, and root becomes the node's user.
+        # Read the caller's files before root switches to the node's user.
         payer = None if payer_key_file is None else read_key(payer_key_file)
         token = None if token_file is None or payer else read_text(token_file).strip()
         settings = open_settings(config)
@@ -313,7 +313,7 @@ def _open_member(
 
 @contextmanager
 def _signed_in(config: Path | None) -> "Iterator[tuple[NodeConfig, str]]":
-    """Yield the settings and an operator's token as the node's user; afterwards root writes its own files."""
+    """Yield the settings and an operator token, acting as the node's user only inside the block."""
     from tier_global.cli.hub_link import request_token
     from tier_global.cli.membership import load_signing_key
     from tier_global.cli.settings import settings_as_owner

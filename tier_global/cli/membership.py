@@ -1,7 +1,7 @@
-"""What a network says outside rounds: it reads the chain, signs with the key that it takes, hands in.
+"""A node's signed messages outside of rounds: task approvals, revocations and key rotations.
 
-Approvals and revocations are signed by the signing key; a rotation by the node's own account, whose key need
-not lie on the node's machine.
+The signing key signs approvals and revocations. The node's own account signs rotations, so its key does not
+have to be on the node's machine.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ _FUNCTION: dict[type[NodeMessage], tuple[ContractName, str]] = {
 
 @dataclass(frozen=True)
 class TaskFunding:
-    """What the treasury holds and asks for a task, in base units of ``token``; ``payee`` gets the pay."""
+    """A paid task's reward pool and required collateral, in base units of `token`, and the group's payee."""
 
     token: str
     pool: int
@@ -49,7 +49,7 @@ class TaskFunding:
 
 @dataclass(frozen=True)
 class TaskReview:
-    """A task as the chain has it, for a person to approve."""
+    """A task's on-chain terms and spec, as shown to the operator before approval."""
 
     task: int
     name: str
@@ -60,7 +60,7 @@ class TaskReview:
     """The owner of the node's group, if that is another node."""
 
     def describe(self) -> str:
-        """The purpose, the terms in ten sentences, and the amounts."""
+        """Format the task's purpose, numbered terms and amounts for the terminal."""
         funding = self.funding
         sentences = self.terms.describe(f"{funding.collateral:,} base units" if funding else None)
         lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
@@ -82,9 +82,15 @@ class TaskReview:
 
 @dataclass(frozen=True)
 class Member:
-    """A node and its way to the chain; ``relayer`` is the hub, or the key of an account that pays the gas.
+    """Signs a node's membership messages and gets them onto the chain.
 
-    Every method may raise NodeRefusalError, ChainUnavailableError, HubUnavailableError and HubRejectedError.
+    Every method may raise `NodeRefusalError`, `ChainUnavailableError` or `HubError`.
+
+    Attributes:
+        address: The node's account.
+        deployment: The contracts' addresses.
+        chain: Reads the chain through the node's own endpoint.
+        relayer: The hub, which relays messages, or the key of an account that pays to send them directly.
     """
 
     address: str
@@ -94,7 +100,7 @@ class Member:
 
     @classmethod
     def from_config(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
-        """The node of ``config``. Raises SetupError."""
+        """Create a `Member` from the node's settings; raise `SetupError` if its deployment file is invalid."""
         deployment = read_deployment(config)
         return cls(
             address=config.address,
@@ -104,7 +110,20 @@ class Member:
         )
 
     def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
-        """What there is to approve, if this node can. Raises InvalidTaskSpecError, SetupError and OSError too."""
+        """Read a task from the chain, and check that this node can approve it.
+
+        Args:
+            task: The task ID.
+            key: Must be the node's signing key on chain.
+            spec_file: A local copy of the spec. If None, it is fetched from the hub.
+
+        Raises:
+            NodeRefusalError: The task is over, the node is dismissed, the key is wrong, the task's gate
+                contract is not the treasury, or the spec does not match the terms.
+            InvalidTaskSpecError: The spec cannot be parsed.
+            SetupError: There is neither a hub nor `spec_file`.
+            OSError: `spec_file` cannot be read.
+        """
         state = self.chain.task(task)
         if state.is_over:
             raise NodeRefusalError("task_over", f"task {task} is over: it will have no more rounds")
@@ -138,7 +157,14 @@ class Member:
     def approve(
         self, review: TaskReview, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int
     ) -> Approval:
-        """Approve exactly the terms that were shown, under a policy."""
+        """Sign and submit an approval of exactly the reviewed terms. Does not wait for the hub to relay it.
+
+        Args:
+            review: The task as it was shown to the operator.
+            policy: The network policy, whose digest becomes part of the approval.
+            key: The node's signing key.
+            expiry_unix_s: When the signed message expires.
+        """
         approval = Approval(
             node=self.address,
             task=review.task,
@@ -151,7 +177,13 @@ class Member:
         return approval
 
     def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
-        """Take the approval of a task back, and wait until the chain shows it."""
+        """Revoke the approval of a task, and wait until the revocation is on chain.
+
+        Args:
+            task: The task ID.
+            key: The node's signing key.
+            expiry_unix_s: When the signed message expires.
+        """
         if self.address not in self.chain.task(task).approved:
             raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
         self._require_signing_key(key)
@@ -162,7 +194,11 @@ class Member:
         return revocation
 
     def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
-        """Take back all approvals of tasks that are not over; their numbers."""
+        """Revoke the approvals of all unfinished tasks, and return their IDs.
+
+        Raises:
+            NodeRefusalError: The node has a seat in an open round; nothing was revoked.
+        """
         numbers = range(1, self.chain.read(int, "Tasks", "taskCount") + 1)
         tasks = {number: self.chain.task(number) for number in numbers}
         approved = [n for n, task in tasks.items() if self.address in task.approved and not task.is_over]
@@ -180,7 +216,13 @@ class Member:
         return approved
 
     def rotate(self, signer: str, owner_key: SigningKey, expiry_unix_s: int) -> Rotation:
-        """Replace the signing key by the one with address ``signer``, and wait until the chain shows it."""
+        """Replace the node's signing key, and wait until the change is on chain.
+
+        Args:
+            signer: Address of the new signing key.
+            owner_key: The key of the node's own account.
+            expiry_unix_s: When the signed message expires.
+        """
         self._require_owner(owner_key)
         if self.chain.node(self.address).signer == signer:
             raise NodeRefusalError("same_key", f"{signer} is already this node's signing key")
@@ -228,7 +270,7 @@ class Member:
             ) from error
 
     def _wait_for_chain(self, kind: str, is_on_chain: Callable[[], bool]) -> None:
-        """The hub may take a message and never relay it."""
+        """Poll until `is_on_chain()`, because the hub could accept a message and never relay it."""
 
         def require_on_chain() -> None:
             if not is_on_chain():
@@ -241,5 +283,5 @@ class Member:
 
 
 def load_signing_key(config: NodeConfig) -> SigningKey:
-    """The node's signing key. Raises UnsafeKeyFileError."""
+    """Load the node's signing key; raise `UnsafeKeyFileError` if its file is invalid or not private."""
     return read_key(config.key_file, config.wallet)

@@ -1,4 +1,4 @@
-"""What every command of a node begins with: its settings, as the user who owns them."""
+"""Loading of node.toml with the privileges of the user who owns it."""
 
 import os
 from collections.abc import Iterator
@@ -19,10 +19,13 @@ from tier_global.node.config import NodeConfig
 
 
 def open_settings(config_file: Path | None) -> NodeConfig:
-    """Load the given settings, or those at the usual place; root first becomes their owner irrevocably.
+    """Load the node's settings. If this process is root, it first becomes their owner permanently.
+
+    Args:
+        config_file: Path of node.toml; None for the default location.
 
     Raises:
-        SetupError: They are missing or invalid, or no single user controls them.
+        SetupError: The settings are missing or invalid, or no single user controls them.
     """
     with _as_setup_errors():
         file = find_settings("node", config_file)
@@ -32,14 +35,14 @@ def open_settings(config_file: Path | None) -> NodeConfig:
 
 @contextmanager
 def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Account | None]]:
-    """Load the settings for a command that needs root again after the block, in which it is their owner.
+    """Load the node's settings and act as their owner inside the block; root is restored afterwards.
 
     Yields:
-        The settings, and the user that root acts as (None if it does not switch). That user chose every
-        value: after the block, root must not open a path from them.
+        The settings, and the user that root acts as (None if it does not switch). That user controls every
+        value, so root must not open a path from the settings after the block.
 
     Raises:
-        SetupError: As ``open_settings``.
+        SetupError: See `open_settings`.
     """
     with _as_setup_errors():
         file = find_settings("node", config_file)

@@ -1,4 +1,4 @@
-"""A node signs in at the orchestrator with its signing key, for a token that lasts an hour."""
+"""Challenge-response sign-in of a node at the hub (EIP-4361)."""
 
 import time
 
@@ -23,11 +23,19 @@ def sign_in(
     key: SigningKey,
     transport: httpx.BaseTransport | None = None,
 ) -> str:
-    """A token for the node's operator.
+    """Sign the hub's challenge and return an operator token that is valid for one hour.
+
+    Args:
+        url: The hub's URL.
+        node: The node's address.
+        deployment: Provides the chain ID and the registry that the signature is bound to.
+        key: The node's signing key.
+        transport: A custom HTTP transport, for example one that trusts a private CA.
 
     Raises:
-        NodeRefusalError: the hub asks for a signature that it could use elsewhere.
-        HubRejectedError, HubUnavailableError: the hub does not give a token.
+        NodeRefusalError: The challenge is malformed or names another domain or time, so the hub could replay
+            the signature elsewhere.
+        HubError: The hub is unreachable or rejects the sign-in.
     """
     with Session(url, None, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport) as hub:
         challenge = parse_response(ChallengeResponse, hub.post("/v1/sign-in/challenges", {"node": node}))

@@ -1,4 +1,4 @@
-"""``collegium node start``: which processes a node's machine runs, and as whom."""
+"""`collegium node start`: start and supervise a node's processes, each as its own system user."""
 
 import os
 import shutil
@@ -29,10 +29,22 @@ _SERVER = "the network's server"
 
 
 def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
-    """Keep the parts up until a signal says stop, or ``parent`` ends; the exit code. Raises SetupError."""
+    """Supervise the node's services until a stop signal arrives or the parent process exits.
+
+    Args:
+        config_file: Path of node.toml; None for the default location.
+        parts: The services to run.
+        parent: PID of a process to exit with, if any.
+
+    Returns:
+        The exit code.
+
+    Raises:
+        SetupError: The settings, or a file that they name, are invalid.
+    """
     with settings_as_owner(config_file) as (config, user):
         server_kit = config.server_kit if NodePart.SERVER in parts else None
-    # Not config.file: its links are resolved, so the node's user could make it any path.
+    # Not config.file: its symlinks are resolved, so the node's user could point it at any path.
     file = find_settings("node", config_file)
     commands: dict[str, list[str]] = {}
     if server_kit is not None:
@@ -41,20 +53,20 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         commands[_SERVER] = [*INNER_COMMAND, "serve", *kit, "--exit-with-parent", str(os.getpid())]
     others = [f"--only={part}" for part in parts if part is not NodePart.SERVER]
     if commands and user is not None:
-        # Only root can start both users' processes; each of the two becomes its folder's owner.
+        # Only root can start both users' processes. Each child switches to the owner of its folder.
         if others:
             commands["the node"] = [*_node_command("start", file), *others]
         return supervise_node(commands, os.environ)
     config = open_settings(file)
     if parent is not None:
-        # Not before: the kernel forgets it when a process becomes another user's.
+        # Only after switching users, because the kernel clears the parent-death signal when the UID changes.
         die_with_parent(parent)
     read_deployment(config)
     if NodePart.SIGNER in parts or config.signer_socket is None:
         read_key(config.key_file)
     if NodePart.SIGNER in parts and config.signer_socket is not None:
         commands["the signer"] = _node_command("signer", config.file)
-    # It signs in, so it runs beside whichever part has the key.
+    # The reporter signs in to the hub, so it runs with whichever part holds the key.
     if (
         config.reports_status
         and (NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER) in parts

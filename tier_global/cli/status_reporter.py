@@ -1,4 +1,4 @@
-"""A running node tells its hub how its sites are: a process of its own, on which no round depends."""
+"""Reporting of a network's site status to the hub. Runs as its own process; no round depends on it."""
 
 import logging
 import math
@@ -27,19 +27,27 @@ from tier_global.node.inner import InnerProcess
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 POLL_INTERVAL_S = 30.0
-"""Between two looks at the news. With ``SUMMARY_INTERVAL_S`` it keeps a node within the hub's changes of a day."""
+"""Interval between heartbeat reads. With `SUMMARY_INTERVAL_S`, it stays within the hub's daily quota."""
 SUMMARY_INTERVAL_S = 60.0
-"""So long the next summaries wait, for each that was sent."""
+"""Delay added before the next batch of egress summaries, for each summary sent."""
 MAX_REFRESH_INTERVAL_S = 300.0
-"""Between two looks at the federation, and two declarations, while nothing changes."""
+"""Longest interval between status queries and reports while nothing changes; also the maximum backoff."""
 SIGN_IN_INTERVAL_S = 3_300.0
-"""A token lasts an hour, and each new one is a row of the hub's audit log."""
+"""Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
 
 log = logging.getLogger("collegium.node")
 
 
 class StatusReporter:
-    """Declares what has changed, and from time to time that nothing has."""
+    """Sends site status and egress summaries to the hub when they change, and the status periodically.
+
+    Args:
+        node: The node's address.
+        query_status: Returns the current status from the network's server.
+        heartbeat_folder: Holds the heartbeats that sites sent during their last jobs.
+        sign_in: Returns a newly authenticated hub client.
+        clock: The time source.
+    """
 
     def __init__(
         self,
@@ -59,7 +67,7 @@ class StatusReporter:
         self._refresh_interval_s = self._backoff_s = POLL_INTERVAL_S
 
     def run_once(self) -> None:
-        """Do what is due. What goes wrong is logged, and tried again after a pause that grows."""
+        """Send the reports that are due. Failures are logged and retried with exponential backoff."""
         now_s = self._clock.monotonic_s()
         if now_s < self._retry_at_s:
             return
@@ -78,7 +86,7 @@ class StatusReporter:
     def _report(self, now_s: float) -> None:
         if self._observed is None or now_s >= self._refresh_at_s:
             observed = self._query_status()
-            # Soon again after a change: at a start, the hospitals connect one after the other.
+            # Poll quickly after a change: at start-up, the hospitals connect one after another.
             self._refresh_interval_s = (
                 min(2 * self._refresh_interval_s, MAX_REFRESH_INTERVAL_S)
                 if observed == self._observed
@@ -90,7 +98,7 @@ class StatusReporter:
             hub = self._sign_in()
             if self._hub is not None:
                 self._hub.close()
-            # All summaries again, for a hub that was restored from a backup.
+            # Resend all summaries, in case the hub was restored from a backup.
             self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
         heartbeats = {
             site.name: load_heartbeat(self._heartbeat_folder, site.name) for site in self._observed.sites
@@ -112,7 +120,13 @@ class StatusReporter:
 def merge_heartbeats(
     observed: NetworkStatus, heartbeats: Mapping[str, SiteHeartbeat | None], now_unix_s: float
 ) -> NetworkStatus:
-    """What is seen now, and for the rest what each site said in its last job."""
+    """Combine the server's live view of the sites with each site's last heartbeat.
+
+    Args:
+        observed: The status from the network's server. A problem reported here takes precedence.
+        heartbeats: The last heartbeat by site name; None if a site has sent none.
+        now_unix_s: The current time, used to flag certificates that expire soon.
+    """
 
     def merge_site(site: SiteStatus) -> SiteStatus:
         heartbeat = heartbeats.get(site.name) or SiteHeartbeat(name=site.name)
@@ -131,17 +145,22 @@ def merge_heartbeats(
 
 
 def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
-    """Ask the inner tier, which reaches no more of the machine than in a round. Raises InnerJobError."""
+    """Query the network's status from the local tier, in the same sandbox as a round's job.
+
+    Raises:
+        InnerJobError: The subprocess failed or returned no valid status.
+    """
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as name:
         inner = ["env", f"TMPDIR={name}", *(config.inner_command or INNER_COMMAND)]
         command = build_node_sandbox(config, Path(name)).command(inner)
-        # No log: this process is not confined, and writes nothing where those that are can lay links.
+        # No log file: this process is not sandboxed, so it must not write where sandboxed ones can plant
+        # symlinks.
         return InnerProcess(command, config.file, Path(os.devnull), SystemClock()).status(Path(name))
 
 
 def report_forever(config: NodeConfig) -> NoReturn:
-    """Declare the node's status until the process is ended."""
+    """Report the node's status to the hub until the process is stopped."""
 
     def sign_in() -> Client:
         token = request_token(config, read_key(config.key_file, config.wallet))

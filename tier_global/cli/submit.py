@@ -1,4 +1,4 @@
-"""Gets a node's recorded answer of the present phase to the chain without the hub. It starts no work."""
+"""Direct submission of a node's recorded round message to the chain. Never starts new work."""
 
 from dataclasses import dataclass
 
@@ -20,7 +20,7 @@ _FUNCTION = {Proposal: "propose", Opening: "open", Commit: "commit", Reveal: "re
 
 @dataclass(frozen=True)
 class Submission:
-    """Which answer is on chain now; ``transaction`` is None if it was there before."""
+    """A round message that is now on chain. `transaction` is None if it was there already."""
 
     task: int
     round: int
@@ -29,12 +29,17 @@ class Submission:
 
 
 def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) -> Submission:
-    """Send the answer in a transaction of ``payer``, and wait for its block.
+    """Send the node's recorded message for a task's current phase, and wait until it is mined.
+
+    Args:
+        config: The node's settings.
+        task: The task ID.
+        payer: The key of any account that pays the gas.
 
     Raises:
-        NodeRefusalError: there is no such answer, or the signer or the contract refuses it.
-        ChainUnavailableError: the endpoint does not answer, or does not take the transaction.
-        SetupError: a file that the configuration names is missing or wrong.
+        NodeRefusalError: No such message is recorded, or the signer or the contract rejects it.
+        ChainUnavailableError: The endpoint is unreachable or rejects the transaction.
+        SetupError: A file that the settings name is missing or invalid.
     """
     deployment = read_deployment(config)
     chain = JsonRpcChainView(config.rpc_url, deployment)

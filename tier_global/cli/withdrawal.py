@@ -1,4 +1,4 @@
-"""``collegium node withdraw``: from a hospital's words for a round to the chain's, and the hub's answer."""
+"""Helpers of `collegium node withdraw`: resolve the round and format the hub's response."""
 
 from collegium.client.api import Client
 from contracts.api.withdrawals import WithdrawalResponse
@@ -7,11 +7,18 @@ from tier_global.errors import SetupError
 
 
 def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
-    """The numbers of task and round. A hospital knows only the digests of the spec and of the parent.
+    """Resolve a task and a round, each given by number or by digest, to their numbers.
+
+    Hospitals know only digests, because they do not read the chain.
+
+    Args:
+        hub: The hub client.
+        task: The task ID or its spec's digest.
+        first_round: The round number or its parent adapter's digest.
 
     Raises:
-        SetupError: one is neither number nor digest, or they name no round, or rounds of several tasks.
-        HubError: the hub refuses, or does not answer.
+        SetupError: An argument is malformed, or matches no round, or matches rounds of several tasks.
+        HubError: The hub is unreachable or rejects the request.
     """
     for option, value in (("--task", task), ("--round", first_round)):
         if not (is_digest(value) or (value.isdecimal() and len(value) < 10)):
@@ -22,7 +29,7 @@ def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
         matching = (
             each for each in hub.rounds(number) if first_round in (str(each.round), each.parent_digest)
         )
-        # Rounds that brought no model have one parent; the first of them leaves out no model that follows.
+        # Rounds without a new model share their parent. Taking the first one misses no derived model.
         if (first := next(matching, None)) is not None:
             matches.append((number, first.round))
     if not matches:
@@ -36,7 +43,7 @@ def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
 
 
 def format_withdrawal(withdrawal: WithdrawalResponse) -> str:
-    """The hub's answer, for a person."""
+    """Format a recorded withdrawal and the models that it affects for the terminal."""
     head = f"withdrawal {withdrawal.id}: {withdrawal.records} records, task {withdrawal.task}, from round {withdrawal.first_round}"
     lines = [head]
     if (before := withdrawal.last_model_before) is None:

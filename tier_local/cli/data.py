@@ -1,4 +1,4 @@
-"""``collegium local data …``: from the files that a hospital has to those that its trainer reads."""
+"""`collegium local data`: validate a hospital's data files and convert them for training."""
 
 import sys
 from pathlib import Path
@@ -42,9 +42,9 @@ def check(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Say how many records a trainer takes and why not the others, and show one as the model learns it.
+    """Count the usable records, explain the rejected ones, and preview one training example.
 
-    No record is quoted but the one that --show asks for.
+    No real record is printed unless you request one with --show.
     """
     from tier_local.data.columns import parse_column_options
     from tier_local.data.layouts import Layout
@@ -89,6 +89,6 @@ def check(
 
 
 def _print_progress(records: int) -> None:
-    """On one line of a terminal; a log needs none of it."""
+    """Update a one-line counter on stderr if it is a terminal."""
     if sys.stderr.isatty():
         typer.echo(f"{records} records\r", nl=False, err=True)

@@ -1,4 +1,4 @@
-"""``collegium local policy …`` and ``collegium local egress …``: a hospital looks at its policy and log."""
+"""`collegium local policy` and `egress`: inspect a hospital's policy and its egress log."""
 
 import time
 from collections.abc import Iterator
@@ -30,7 +30,7 @@ SpecOption = Annotated[
 
 @policy_app.command()
 def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Say whether a policy is valid and safe where it lies, and, with --spec, whether it permits the task."""
+    """Validate a policy and its file permissions. With --spec, check whether it permits a task."""
     policy = _load_policy(file, as_json)
     data = {"site": policy.site, "digest": policy.digest}
     _require_permitted(file, policy, spec, as_json)
@@ -39,7 +39,7 @@ def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = F
 
 @policy_app.command()
 def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Say in words what a policy permits, and, with --spec, why it would refuse the task."""
+    """Describe what a policy permits. With --spec, list the rules that would refuse a task."""
     from tier_local.policy.description import describe_policy
 
     policy = _load_policy(file, as_json)
@@ -53,7 +53,7 @@ def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption =
 
 @egress_app.command()
 def show(folder: StateArgument, as_json: JsonOption = False) -> None:
-    """List what left and what was begun, oldest first, and the newest row's hash to write down."""
+    """List egress and training events, oldest first, and print the log's head hash for your records."""
     rows = _load_rows(folder, as_json)
     head = rows[-1].hash if rows else None
     lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, head hash {head}"]
@@ -63,7 +63,7 @@ def show(folder: StateArgument, as_json: JsonOption = False) -> None:
 
 @egress_app.command()
 def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
-    """Find rows that were edited, dropped, inserted or reordered; exit code 1 when there are any."""
+    """Check the log for edited, deleted, inserted or reordered rows. Exits with 1 if there are any."""
     from tier_local.policy.egress import verify_log
 
     rows = _load_rows(folder, as_json)
@@ -109,7 +109,7 @@ def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_
 
 
 def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
-    """What refuses training on a task now: all but what depends on the records and on what was spent."""
+    """Yield the rules that refuse training now, except those that depend on records or spent budgets."""
     from collegium.system.text_file import read_text
     from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec

@@ -1,4 +1,4 @@
-"""``collegium task draft`` and ``collegium task init-adapter``: a task from a base model and data."""
+"""`collegium task draft` and `init-adapter`: build a task from a base model and sample data."""
 
 from pathlib import Path
 from typing import Annotated
@@ -26,7 +26,7 @@ def draft(
     column: ColumnOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write a draft of a task for a base model and a sample of data, with a reason for each choice."""
+    """Write a task draft for a base model and sample data, with a comment that explains each choice."""
     from tier_local.data.columns import parse_column_options
     from tier_local.data.layouts import Layout
     from tier_local.data.row_files import RowFile
@@ -61,7 +61,7 @@ def init_adapter(
     out: Annotated[Path, typer.Option(help="Output folder for task.json and the initial adapter.")],
     as_json: JsonOption = False,
 ) -> None:
-    """Complete a draft: the base model's digest, and the adapter that the first round starts from."""
+    """Turn a draft into a task spec, and create the initial adapter that round 1 starts from."""
     from tier_local.data.model_size import estimate_step_cost
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners import commands

@@ -1,4 +1,4 @@
-"""``collegium local evaluate``, ``export`` and ``chat``: what an engineer does with a trained adapter."""
+"""`collegium local evaluate`, `export` and `chat`: commands that use a trained adapter."""
 
 import json
 import os
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 trained_app = typer.Typer()
 
 _LIBRARY_ENVIRONMENT = {
-    # None may look for a model hub.
+    # Keep libraries from contacting the Hugging Face Hub.
     "HF_HUB_OFFLINE": "1",
-    # torch's threads wait for one another some hundred times for each token. If they do not sleep then, a
-    # machine that has other work too needs six times as long. Read when torch is loaded.
+    # torch's threads synchronize hundreds of times per token, and busy-waiting is six times slower on a
+    # loaded machine. OpenMP reads this when torch is imported.
     "OMP_WAIT_POLICY": "passive",
 }
 
@@ -67,7 +67,7 @@ def evaluate(
     threads: ThreadsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Say whether it got better: base model and adapters side by side, with 95 % intervals."""
+    """Compare adapters with the base model on test records, with 95% confidence intervals."""
     from tier_local.cli.jobs import parse_named_files
     from tier_local.data.layouts import load_records
     from tier_local.evaluation.medical_sets import load_benchmark
@@ -95,7 +95,7 @@ def evaluate(
             report = evaluation.evaluate(
                 spec, folder, adapters, test_records, limits, _thread_count(threads), on_progress
             )
-    # By way of text, which has null for what is not finite.
+    # Round-trip through JSON text, which turns NaN and infinity into null.
     print_result(json.loads(report.model_dump_json()), _format_report(report), as_json)
 
 
@@ -120,7 +120,7 @@ def export(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write a folder that PEFT or transformers loads on any machine, with template and end token."""
+    """Export an adapter for PEFT or Transformers, including its chat template and end-of-turn token."""
     from tier_local.files import make_output_folder
     from tier_local.runners import commands
 
@@ -150,7 +150,7 @@ def chat(
     compare: Annotated[bool, typer.Option(help="Also show the base model's completion.")] = False,
     threads: ThreadsOption = None,
 ) -> None:
-    """Ask a model in the terminal, or one question by a pipe: echo Why? | collegium local chat …"""
+    """Chat with a model in the terminal, or pipe in one prompt: echo Why? | collegium local chat …"""
     from tier_local.runners import commands
 
     with handle_errors(False):
@@ -175,7 +175,7 @@ def chat(
 
 
 def _read_prompts() -> Iterator[str]:
-    """What is typed, line by line, until an empty line; or all that comes by a pipe as one question."""
+    """Yield typed lines until an empty one; if stdin is a pipe, yield all of it as one prompt."""
     if not sys.stdin.isatty():
         prompt = sys.stdin.read().strip()
         if not prompt:
@@ -188,7 +188,7 @@ def _read_prompts() -> Iterator[str]:
 
 
 def _base_name(spec: "TaskSpec", requested: str | None) -> tuple[str, str | None]:
-    """What the base model is called on other machines, and its revision there."""
+    """Return the name and revision by which other machines can load the base model."""
     if requested is not None and Path(requested).is_dir():
         return str(Path(requested).resolve()), None
     if requested is not None:
@@ -214,7 +214,7 @@ def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path:
 
 
 def _thread_count(requested: int | None) -> int:
-    """What was said, or torch's own choice: a thread for each core, or ``OMP_NUM_THREADS``."""
+    """Return `requested`, or torch's default: `OMP_NUM_THREADS` or one thread per core."""
     import torch
 
     return requested or torch.get_num_threads()
@@ -250,7 +250,7 @@ def _format_report(report: "EvaluationReport") -> str:
     for sample in report.samples:
         lines += ["", f"prompt: {sample.prompt}", f"reference: {sample.reference}"]
         lines += [f"{name}: {text}" for name, text in sample.completions.items()]
-    # Models say what others taught them.
+    # Completions are untrusted: other parties trained the model, and it could emit terminal escapes.
     return sanitize_text("\n".join(lines))
 
 
