@@ -41,7 +41,7 @@ PARENT = "parent"
 _FAILURE = "failure"
 _ASSIGNMENT = "assignment"
 _REPLY = "reply"
-_HEARTBEAT = "news"
+_HEARTBEAT = "heartbeat"
 
 Meta = dict[str, Any]
 Count = Annotated[int, Field(ge=0, le=2**53)]

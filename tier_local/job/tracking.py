@@ -44,11 +44,11 @@ def log_round_metrics(
         return
     kind, _, target = network.tracking.partition(":")
     send = _to_mlflow if kind == "mlflow" else _to_tensorboard
-    figures = _collect_metrics(report)
+    values = _collect_metrics(report)
 
     def work() -> None:
         try:
-            send(target, network.name, spec, round_number, figures)
+            send(target, network.name, spec, round_number, values)
         except _TRACKER_ERRORS as error:
             # Do not log the URL, which may contain a password.
             _log.warning("the round's metrics did not reach %s: %s", kind, type(error).__name__)
@@ -77,19 +77,19 @@ def _collect_metrics(report: TrainReport | EvaluateReport) -> dict[str, float]:
 
 
 def _to_tensorboard(
-    folder: str, network: str, spec: TaskSpec, round_number: int, figures: Mapping[str, float]
+    folder: str, network: str, spec: TaskSpec, round_number: int, values: Mapping[str, float]
 ) -> None:
     from tensorboardX import SummaryWriter
 
     # TensorBoard orders files by name, and default names have only one-second resolution.
     suffix = f".{time.time_ns()}"
     with SummaryWriter(str(Path(folder) / spec.name / network), filename_suffix=suffix) as writer:
-        for name, number in figures.items():
+        for name, number in values.items():
             writer.add_scalar(name, number, round_number)
 
 
 def _to_mlflow(
-    url: str, network: str, spec: TaskSpec, round_number: int, figures: Mapping[str, float]
+    url: str, network: str, spec: TaskSpec, round_number: int, values: Mapping[str, float]
 ) -> None:
     """Log to one MLflow experiment per task and one run per network, creating them if needed."""
     now_unix_ms = int(time.time() * 1000)
@@ -120,7 +120,7 @@ def _to_mlflow(
         )
         metrics = [
             {"key": name, "value": number, "timestamp": now_unix_ms, "step": round_number}
-            for name, number in figures.items()
+            for name, number in values.items()
         ]
         post("runs/log-batch", run_id=run["info"]["run_id"], metrics=metrics)
 

@@ -105,18 +105,18 @@ class _SiteJob:
         """Train or evaluate, and return the reply that the policy permits."""
         parent = self._adapters[PARENT]
         if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
-            answer, records = self._train_or_keep_parent(parent)
+            result, records = self._train_or_keep_parent(parent)
         else:
             encoded = self._encode_records()
             records = encoded.records
             self._enforcer.begin_work(len(records))
             if self._assignment.kind == "train":
-                answer = self._train(parent, encoded)
+                result = self._train(parent, encoded)
             else:
                 selected = self._enforcer.select_for_vote(records)
-                answer, records = self._evaluate(encoded, selected), [records[index] for index in selected]
+                result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
         self._enforcer.log_record_use(records, self._assignment.round_number)
-        return self._build_reply(self._enforcer.release_result(parent, answer))
+        return self._build_reply(self._enforcer.release_result(parent, result))
 
     def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
@@ -134,9 +134,9 @@ class _SiteJob:
         try:
             encoded = self._encode_records()
             self._enforcer.check_record_count(len(encoded.records))
-            answer = self._train(parent, encoded)
-            assert answer.adapter is not None
-            self._spec.manifest.check(answer.adapter)
+            result = self._train(parent, encoded)
+            assert result.adapter is not None
+            self._spec.manifest.check(result.adapter)
         except PolicyRefusalError as error:
             if error.rule not in _RECORD_DEPENDENT_RULES:
                 raise
@@ -146,7 +146,7 @@ class _SiteJob:
         except Exception as error:  # Libraries can raise anything, and messages may quote a record.
             cause = str(to_memory_refusal(error) or redact_error("the work", error))
         else:
-            return answer, encoded.records
+            return result, encoded.records
         self._enforcer.log_locally(f"training failed, so the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
@@ -227,18 +227,18 @@ class _SiteJob:
         sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
         return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
 
-    def _build_reply(self, answer: SiteResult) -> Reply:
+    def _build_reply(self, result: SiteResult) -> Reply:
         """Build the reply for a released result, publishing its adapter if it has one."""
-        if answer.adapter is None:
-            return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in answer.sums.items()})
+        if result.adapter is None:
+            return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in result.sums.items()})
         return Reply(
-            adapter=publish_adapter(self._transport, self._spec.manifest, answer.adapter, self._work_folder),
-            records=int(answer.metrics.get("records", 0)),
-            records_too_long=int(answer.metrics.get("records_too_long", 0)),
-            trained_tokens=int(answer.metrics.get("trained_tokens", 0)),
-            on_gpu=bool(answer.metrics.get("on_gpu", False)),
-            first_loss_nats=answer.metrics.get("first"),
-            last_loss_nats=answer.metrics.get("last"),
+            adapter=publish_adapter(self._transport, self._spec.manifest, result.adapter, self._work_folder),
+            records=int(result.metrics.get("records", 0)),
+            records_too_long=int(result.metrics.get("records_too_long", 0)),
+            trained_tokens=int(result.metrics.get("trained_tokens", 0)),
+            on_gpu=bool(result.metrics.get("on_gpu", False)),
+            first_loss_nats=result.metrics.get("first"),
+            last_loss_nats=result.metrics.get("last"),
         )
 
 
@@ -273,7 +273,7 @@ def _training_metrics(
         exact, rounded = min(batch_size, counts["records"]), min(batch_size, int(metrics["records"]))
         tokens = trained.trained_tokens * rounded // exact
         metrics |= {
-            # Two significant digits: the exact total changes with the length of a single answer.
+            # Two significant digits: the exact total changes with the length of a single completion.
             "trained_tokens": round(tokens, 2 - len(str(tokens))),
             "first": round(trained.first_loss_nats, LOSS_DECIMALS),
             "last": round(trained.last_loss_nats, LOSS_DECIMALS),

@@ -64,7 +64,7 @@ def summarize_egress(
 
 
 def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgress:
-    departures = []
+    totals = []
     for payload_kind, kind in _KINDS.items():
         matches = [
             (entry, payload)
@@ -73,7 +73,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
             if payload.kind == payload_kind
         ]
         if matches:
-            departures.append(
+            totals.append(
                 EgressTotals(
                     kind=kind,
                     count=len(matches),
@@ -84,7 +84,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
                     ),
                 )
             )
-    return TaskEgress(spec_digest=digest, totals=tuple(departures), privacy=_total_privacy_cost(newest_first))
+    return TaskEgress(spec_digest=digest, totals=tuple(totals), privacy=_total_privacy_cost(newest_first))
 
 
 def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:

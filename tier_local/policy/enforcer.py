@@ -149,7 +149,6 @@ class AllowAllEnforcer:
 
     def admit(self, spec: TaskSpec) -> None:
         """Admit any task."""
-        pass
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return all records."""
@@ -157,11 +156,9 @@ class AllowAllEnforcer:
 
     def check_record_count(self, records: int) -> None:
         """Accept any number of records."""
-        pass
 
     def log_dry_run(self) -> None:
         """Do nothing; there is no egress log."""
-        pass
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
         """Select every record, each reported in its own stratum."""
@@ -181,19 +178,15 @@ class AllowAllEnforcer:
 
     def begin_work(self, records: int) -> None:
         """Do nothing; there are no budgets."""
-        pass
 
     def limit_gpu(self) -> None:
         """Leave GPU memory unlimited."""
-        pass
 
     def check_still_permitted(self) -> None:
         """Do nothing; there is no policy that could change."""
-        pass
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
         """Do nothing; there is no consent ledger."""
-        pass
 
     def export_summary(self) -> EgressSummary | None:
         """Return None; there is no egress log."""
@@ -209,7 +202,6 @@ class AllowAllEnforcer:
 
     def log_locally(self, message: str) -> None:
         """Discard the message."""
-        pass
 
 
 class DenyAllEnforcer(AllowAllEnforcer):

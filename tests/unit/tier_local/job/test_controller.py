@@ -42,7 +42,7 @@ def make_job(min_sites: int) -> JobFile:
 
 def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
     usable = _select_replies(make_job(1), {"one": ANSWER, "two": REFUSAL})
-    assert usable.answers == {"one": ANSWER}
+    assert usable.replies == {"one": ANSWER}
     assert usable.left_out == {"two": "failed", "three": "no reply"}
 
 
@@ -101,13 +101,13 @@ def test_nobody_works_before_enough_would(
     controller = InnerRoundController()
     controller.abort_signal = None
     controller.engine = SimpleNamespace(get_cell=lambda: None)
-    monkeypatch.setattr(controller, "_announced", announced)
+    monkeypatch.setattr(controller, "_broadcast", announced)
     monkeypatch.setattr(controller, "cancel_all_tasks", lambda **_: standing.clear())
     monkeypatch.setattr("tier_local.job.controller._publish_adapters", lambda *_: {})
     monkeypatch.setattr(
         "tier_local.job.controller.CellTransport", lambda *_: SimpleNamespace(close=lambda: None)
     )
-    answers = controller._ask(make_job(2), SPEC, tmp_path, tmp_path)
+    answers = controller._collect_replies(make_job(2), SPEC, tmp_path, tmp_path)
     assert asked == [["one", "two", "three"], *([worked] if worked else [])]
     with pytest.raises(InnerRoundError):
         _select_replies(make_job(2), answers)
@@ -122,7 +122,7 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
     figures = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
     controller = InnerRoundController()
-    monkeypatch.setattr(controller, "_ask", lambda *_: {"one": ANSWER, "two": REFUSAL})
+    monkeypatch.setattr(controller, "_collect_replies", lambda *_: {"one": ANSWER, "two": REFUSAL})
     monkeypatch.setattr("tier_local.job.controller._load_adapter", lambda *_: {})
     monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: figures)
     outcome = controller._ask_and_fold(job, tmp_path, tmp_path)
@@ -144,7 +144,7 @@ def test_a_server_without_room_ends_the_job_with_a_reason(
     def full(*_: object) -> Outcome:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(controller, "_ask_and_fold", full)
+    monkeypatch.setattr(controller, "_run_round", full)
     controller.run()
     outcome = Outcome.read(tmp_path / OUTCOME_FILE)
     assert (outcome.failure, outcome.exit_code) == (

@@ -96,7 +96,7 @@ def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch:
     # What it left unread counts no more once its connection has ended.
     reader, to_reader = port.both_ends()
     with reader:
-        wait_until(lambda: not to_reader._unread_bytes.total(), "nothing waits")
+        wait_until(lambda: not to_reader._queued_bytes.total(), "nothing waits")
         to_reader.send_frame(frame)
         assert reader.makefile("rb").read(len(frame)) == frame
 

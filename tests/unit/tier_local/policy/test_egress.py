@@ -122,7 +122,7 @@ sys.path.insert(0, {str(REPOSITORY)!r})
 from tests.unit.tier_local.policy.test_egress import work
 from tier_local.policy.egress import lock_egress_log
 for number in range(20):
-    with locked(Path(sys.argv[1])) as log:
+    with lock_egress_log(Path(sys.argv[1])) as log:
         log.append(work(1000 + len(log.rows)))
 """
     processes = [subprocess.Popen([sys.executable, "-c", script, str(tmp_path)]) for _ in range(2)]
@@ -332,7 +332,7 @@ sys.path.insert(0, {str(REPOSITORY)!r})
 from tests.unit.tier_local.policy.test_egress import departure
 from tier_local.policy.egress import lock_egress_log
 while True:
-    with locked(Path(sys.argv[1])) as log:
+    with lock_egress_log(Path(sys.argv[1])) as log:
         row = log.append(departure(len(log.rows)))
     print(row.number, flush=True)
 """

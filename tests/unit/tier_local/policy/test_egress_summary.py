@@ -75,7 +75,7 @@ def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, problem: str) 
 
 
 @pytest.mark.parametrize(
-    "meta", [{}, {"news": 7}, {"news": "{"}, encode_heartbeat(SiteHeartbeat(name="another"))]
+    "meta", [{}, {"heartbeat": 7}, {"heartbeat": "{"}, encode_heartbeat(SiteHeartbeat(name="another"))]
 )
 def test_a_site_speaks_for_itself_and_nonsense_is_not_heard(meta: dict[str, Any]) -> None:
     assert decode_heartbeat("one", meta) == SiteHeartbeat(name="one")

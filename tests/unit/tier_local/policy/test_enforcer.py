@@ -507,7 +507,7 @@ sys.path.insert(0, {repository!r})
 from tier_local.policy.schema import ResourceLimits
 from tier_local.policy.resources import limit_memory, to_memory_refusal
 import torch
-limit_memory(Resources(max_memory_bytes={most}, gpu_memory_fraction=None))
+limit_memory(ResourceLimits(max_memory_bytes={most}, gpu_memory_fraction=None))
 torch.ones(1024, 1024)
 try:
     torch.ones(1 << 29)
@@ -528,7 +528,7 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
         "from tier_local.policy.schema import ResourceLimits\n"
         "from tier_local.policy.resources import limit_memory, to_memory_refusal\n"
         "import numpy\n"
-        "limit_memory(Resources(max_memory_bytes=1 << 29, gpu_memory_fraction=None))\n"
+        "limit_memory(ResourceLimits(max_memory_bytes=1 << 29, gpu_memory_fraction=None))\n"
         "try:\n    numpy.ones(1 << 27)\n"
         "except MemoryError as error:\n"
         "    print(to_memory_refusal(error).rule.value, repr(os.environ['CUDA_VISIBLE_DEVICES']))\n"
@@ -540,7 +540,7 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
 def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
     script = (
         f"import sys; sys.path.insert(0, {str(REPOSITORY)!r})\n"
-        "from tier_local import resources\n"
+        "from tier_local.policy import resources\n"
         "import numpy\n"
         "free = min(resources._free_bytes())\n"
         "resources.limit_to_free_memory()\n"

@@ -172,7 +172,7 @@ def test_a_field_that_appears_twice_permits_nothing(file: Path) -> None:
 
 def test_a_policy_has_a_largest_size(file: Path) -> None:
     file.write_text(file.read_text() + " " * MAX_POLICY_BYTES)
-    assert "at most" in refused(file)
+    assert str(MAX_POLICY_BYTES) in refused(file)
 
 
 def test_no_policy_permits_nothing(tmp_path: Path) -> None:
@@ -188,7 +188,7 @@ def test_a_link_permits_nothing(tmp_path: Path, file: Path) -> None:
 
 def test_a_pipe_or_folder_permits_nothing(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", mode=0o600)
-    assert "plain file" in refused(tmp_path / "pipe")
+    assert "regular file" in refused(tmp_path / "pipe")
     (tmp_path / "folder").mkdir(mode=0o700)
     refused(tmp_path / "folder")
 
