@@ -63,7 +63,7 @@ class SomeRows(RowFile):
         """At most so many rows of the file at ``path``, the same ones each time.
 
         Raises:
-            BadInput: it cannot be read, or holds no rows.
+            InvalidInputError: it cannot be read, or holds no rows.
         """
         whole, draw = RowFile.detect(path), random.Random(1)
         kept: list[Row] = []
@@ -85,7 +85,7 @@ def prepare(
     """Write the draft, and all records below the folder ``data``; what was done, in a sentence.
 
     Raises:
-        BadInput: the file or the model cannot be used; the message says why.
+        InvalidInputError: the file or the model cannot be used; the message says why.
     """
     file = SomeRows.of(path)
     layouts: Mapping[RowFile, Layout] = {file: Layout.detect(file, parse_column_options(columns))}

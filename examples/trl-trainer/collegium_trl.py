@@ -66,7 +66,7 @@ def in_memory(context: TrainingContext) -> Dataset:
         {
             "input_ids": [example.input_ids.tolist() for example in context.examples],
             "labels": [
-                [int(token) if learnt else -100 for token, learnt in zip(*pair, strict=True)]
+                [int(token) if keep else -100 for token, keep in zip(*pair, strict=True)]
                 for pair in ((example.input_ids, example.loss_mask) for example in context.examples)
             ],
         }

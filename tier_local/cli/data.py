@@ -22,7 +22,7 @@ ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="FIELD=COLUMN",
-        help="Map a field to a column: prompt=Question, answer=Reply, stratum=Ward, options=a,b,c,d.",
+        help="Map a field to a column: prompt=Question, completion=Reply, stratum=Ward, options=a,b,c,d.",
     ),
 ]
 

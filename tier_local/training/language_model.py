@@ -143,7 +143,7 @@ class LanguageModel:
             The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
         """
         hidden_size = self._model.config.get_text_config().hidden_size
-        packed = packing.PackedBatch.of(input_ids_BT, hidden_size, self._max_packed_tokens)
+        packed = packing.PackedBatch.build(input_ids_BT, hidden_size, self._max_packed_tokens)
         if packed is None:
             return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))
         return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))

@@ -239,13 +239,13 @@ class Learner:
             groups = [[name] for name in adapters] if shared is None else [list(adapters)]
             part = rows_per_example if separately else len(rows)
             batches = (
-                ([start + index for index in places], batch)
+                ([start + index for index in indices], batch)
                 for start in range(0, len(rows), part)
-                for places, batch in batches_by_length(
+                for indices, batch in batches_by_length(
                     rows[start : start + part], _EVAL_BATCH_TOKENS, rows_per_example
                 )
             )
-            for group, (places, batch) in product(groups, batches):
+            for group, (indices, batch) in product(groups, batches):
                 input_ids_BT = self._input_ids(batch)
                 lower_BTH = None if shared is None else shared.forward_lower(input_ids_BT)
                 for name in group:
@@ -258,9 +258,9 @@ class Learner:
                         else shared.forward_upper(input_ids_BT, lower_BTH)
                     )
                     self._accumulate(
-                        metrics[name], places, hidden_BTH, self._objective.target_positions(batch)
+                        metrics[name], indices, hidden_BTH, self._objective.target_positions(batch)
                     )
-                done += len(places) * len(group)
+                done += len(indices) * len(group)
                 progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
         strata = np.array([example.stratum for example in examples])
         return {
@@ -334,7 +334,7 @@ class Learner:
     def _accumulate(
         self,
         metrics: _MetricAccumulator,
-        places: Sequence[int],
+        indices: Sequence[int],
         hidden_BTH: Tensor,
         target_positions: TargetPositions,
     ) -> None:
@@ -344,7 +344,7 @@ class Learner:
             scores_N = self._objective.select_logits(self._model.logits(chunk_NH))
             losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
             correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
-        metrics.add(np.array(places)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
+        metrics.add(np.array(indices)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
 
     def _input_ids(self, batch: Batch) -> Tensor:
         return torch.from_numpy(batch.input_ids).to(self._device)
@@ -444,8 +444,8 @@ def _has_diverged(parameters: Sequence[Tensor]) -> bool:
 
 def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
     rows = torch.from_numpy(target_positions.rows).to(hidden_BTH.device)
-    places = torch.from_numpy(target_positions.places).to(hidden_BTH.device)
-    return hidden_BTH[rows, places]
+    positions = torch.from_numpy(target_positions.positions).to(hidden_BTH.device)
+    return hidden_BTH[rows, positions]
 
 
 def _chunks(hidden_NH: Tensor, targets_N: Tensor) -> Iterator[tuple[Tensor, Tensor]]:

@@ -51,7 +51,7 @@ class PackedBatch:
     source_index: Tensor
 
     @classmethod
-    def of(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
+    def build(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
         """Pack a batch with the number of rows per pack that needs the fewest FLOPs.
 
         Args:
@@ -162,7 +162,7 @@ def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype
     """
     rows = [[1, 2, 3, 4, 5], [1, 2, 3, 6, 7], [1, 2, 9, 3, 1], [1, 2, 9, 8, 4]]
     input_ids_BT = torch.tensor(rows, device=device)
-    packing = PackedBatch.of(input_ids_BT, hidden_size=1024, max_tokens=7)
+    packing = PackedBatch.build(input_ids_BT, hidden_size=1024, max_tokens=7)
     assert packing is not None
     try:
         with torch.no_grad():

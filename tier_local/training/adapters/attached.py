@@ -82,14 +82,14 @@ class PeftAdapter(AttachedAdapter):
                 self._wrapped: Any = get_peft_model(model, peft_config)
             except ValueError as error:
                 raise InvalidInputError(f"the task's adapter does not fit the base model: {error}") from error
-        self.outer = self._wrapped
+        self.module = self._wrapped
         self.first_block = first_block
         self.parameters = {
             _state_dict_key(name): parameter
-            for name, parameter in self.outer.named_parameters()
+            for name, parameter in self.module.named_parameters()
             if parameter.requires_grad
         }
-        saved = get_peft_model_state_dict(self.outer)
+        saved = get_peft_model_state_dict(self.module)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
             raise InvalidInputError(
                 "PEFT cannot save all trainable parameters for the task's target_modules; choose other "

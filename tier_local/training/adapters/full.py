@@ -33,7 +33,7 @@ class FullWeights(AttachedAdapter):
     """
 
     def __init__(self, model: PreTrainedModel, base: PreTrainedModel) -> None:
-        self.outer = model
+        self.module = model
         self.parameters = dict(model.named_parameters())
         self._base = dict(base.named_parameters())
         model.requires_grad_(True)

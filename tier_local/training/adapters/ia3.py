@@ -40,9 +40,9 @@ def attach(model: PreTrainedModel, spec: Ia3) -> AttachedAdapter:
         task_type=TaskType.CAUSAL_LM, target_modules=outputs + inputs, feedforward_modules=inputs
     )
     adapter = PeftAdapter(model, config, first_block=min(selected))
-    for module in adapter.outer.modules():
-        if isinstance(module, IA3Layer):
-            module.register_forward_hook(_cast_to_input_dtype)
+    for layer in adapter.module.modules():
+        if isinstance(layer, IA3Layer):
+            layer.register_forward_hook(_cast_to_input_dtype)
     return adapter
 
 

@@ -62,7 +62,7 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
     def fails(*_: object) -> None:
         raise ValueError(f"cannot tokenise {WORD}")
 
-    monkeypatch.setattr(Learner, "measure", fails)
+    monkeypatch.setattr(Learner, "evaluate", fails)
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     with caplog.at_level(logging.ERROR):
         failure = decode_failure(ask(site, spec, "evaluate", initial_adapter))

@@ -10,7 +10,7 @@ TOKENS_BT = torch.tensor([[5, 6, 7, 1], [5, 8, 3, 3], [5, 6, 7, 2], [5, 6, 9, 4]
 
 
 def packed(max_tokens: int) -> PackedBatch:
-    packing = PackedBatch.of(TOKENS_BT, hidden_size=576, max_tokens=max_tokens)
+    packing = PackedBatch.build(TOKENS_BT, hidden_size=576, max_tokens=max_tokens)
     assert packing is not None
     return packing
 
@@ -36,7 +36,7 @@ def test_the_states_come_back_row_by_row(max_tokens: int) -> None:
 
 def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
     tokens_BT = torch.tensor([[5, 6, 7, 1], [5, 6, -1, -1], [5, 6, 7, -1], [5, 8, -1, -1]])
-    packing = PackedBatch.of(tokens_BT, hidden_size=576, max_tokens=2048)
+    packing = PackedBatch.build(tokens_BT, hidden_size=576, max_tokens=2048)
     assert packing is not None
     assert packing.tokens.tolist() == [[5, 6, 7, 1, 8]]
     states_BT = packing.unpack(packing.tokens.unsqueeze(-1)).squeeze(-1)
@@ -45,7 +45,7 @@ def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
 
 def test_rows_are_packed_only_where_that_is_less_work() -> None:
     def packs(tokens_BT: torch.Tensor, max_tokens: int = 2048) -> tuple[int, ...] | None:
-        packing = PackedBatch.of(tokens_BT, hidden_size=576, max_tokens=max_tokens)
+        packing = PackedBatch.build(tokens_BT, hidden_size=576, max_tokens=max_tokens)
         return None if packing is None else tuple(packing.tokens.shape)
 
     alike = torch.cat([torch.ones(16, 13).long(), torch.arange(16 * 12).view(16, 12)], dim=1)
