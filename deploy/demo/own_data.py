@@ -157,7 +157,7 @@ def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, An
     rate = training["learning_rate"] * math.sqrt(sizes.batch_size / MAX_BATCH_SIZE)
     return document | {
         "name": "trial",
-        "adapter": document["adapter"] | {"blocks": list(range(blocks - adapted, blocks))},
+        "adapter": document["adapter"] | {"layers_to_transform": list(range(blocks - adapted, blocks))},
         "training": training | {"steps": sizes.steps, "batch_size": sizes.batch_size, "learning_rate": rate},
     }
 

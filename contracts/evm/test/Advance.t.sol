@@ -64,11 +64,11 @@ contract AdvanceTest is Base {
         for (uint256 i; i < 5; ++i) {
             assertPhase(Phase(2 + i));
             vm.assertEq(c.deadline(), block.timestamp + lengths[i]);
-            c.answer(first(3));
+            c.sendMessages(first(3));
             vm.warp(block.timestamp + lengths[i]);
             vm.expectRevert(Errors.NotDue.selector);
             rounds.advance(task);
-            c.answer(only(3));
+            c.sendMessages(only(3));
             vm.assertTrue(rounds.isDue(task));
             c.step(0);
         }
@@ -79,7 +79,7 @@ contract AdvanceTest is Base {
         c.playTo(Phase.Training);
         for (uint256 i; i < 2; ++i) {
             c.step(first(3));
-            c.answer(ALL);
+            c.sendMessages(ALL);
             vm.assertTrue(rounds.isDue(task));
             c.step(0);
         }
@@ -121,7 +121,7 @@ contract AdvanceTest is Base {
 
     function test_ACloseSaysAllInOrder() public {
         c.playTo(Phase.Training);
-        c.ripen();
+        c.makePhaseDue();
         bytes16 context = c.context();
         vm.expectEmit();
         emit IRounds.PhaseChanged(task, 1, Phase.Aborted, context, 0);
@@ -151,7 +151,7 @@ contract AdvanceTest is Base {
         c.playTo(Phase.Revealing);
         uint64 other = c.start(4, 4, 4);
         c.play();
-        c.turnTo(task);
+        c.selectTask(task);
         assertPhase(Phase.Revealing);
         vm.assertEq(c.points(0), 0);
         c.play();

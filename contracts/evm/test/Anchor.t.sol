@@ -7,7 +7,7 @@ import {RowsOutOfOrder} from "../src/Errors.sol";
 import {IAnchors} from "../src/interfaces/IAnchors.sol";
 import {bound, vm} from "./helpers/Vm.sol";
 
-/// Anchoring epochs of a log.
+/// Tests anchoring the epochs of a log.
 contract AnchorTest {
     IAnchors private anchors;
 
@@ -68,7 +68,7 @@ contract AnchorTest {
         anchors.anchor("root", type(uint64).max, type(uint64).max);
     }
 
-    /// The same rows as in `tests/unit/contracts/audit/test_log.py`: both make this root of them.
+    /// The same rows as in `tests/unit/contracts/audit/test_log.py`: both must compute this root.
     function test_OpenZeppelinTakesTheProofsOfARow() public pure {
         bytes32 root = 0x9544b10ea0a481893975a1ebea3bc89ba48dfed4cd8dd5bd11bb4602f5aeda2f;
         bytes32[] memory leaves = new bytes32[](3);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 import {MisbehavingToken} from "./helpers/MisbehavingToken.sol";
 
-/// The attacks that an audit ran against the first version, by their numbers in README.md, and what still succeeds.
+/// Regression tests for the audit's attacks, numbered as in README.md, and the attacks that remain possible.
 contract AttacksTest is Funded {
     function test_01_TheCouncilCannotSignForANodeNorSetATrap() public {
         Terms memory terms = c.terms();
@@ -30,7 +30,7 @@ contract AttacksTest is Funded {
         c.start(4, 4, 4);
         c.score(ALL, 3, BROKEN_SCORE);
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.withdraw(task, node(3)), COLLATERAL);
     }
 
@@ -114,7 +114,7 @@ contract AttacksTest is Funded {
         c.fund(STRANGER, 1);
         c.score(ALL, 0, BROKEN_SCORE);
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertEq(held(0), 80 * TOKEN);
         vm.assertEq(treasury.refund(task, STRANGER), 1);
     }
@@ -124,7 +124,7 @@ contract AttacksTest is Funded {
         c.play();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.FundingClosed.selector, task));
         c.fund(STRANGER, 1000 * TOKEN);
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
 
@@ -147,7 +147,7 @@ contract AttacksTest is Funded {
             assertPhase(liars == 0 ? Phase.Final : Phase.Rejected);
         }
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.claim(task, 1), 320 * TOKEN);
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
@@ -174,10 +174,10 @@ contract AttacksTest is Funded {
     }
 
     function test_13_AFeeThatIsSwitchedOnLocksNobodyIn() public {
-        useMoney("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
+        useTreasury("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
         c.playWith(Phase.Training, first(3));
         MisbehavingToken(address(token)).charge();
-        c.windUp();
+        c.finishTask();
         for (uint64 i; i < 4; ++i) {
             treasury.withdraw(task, node(i));
             treasury.claim(task, i + 1);
@@ -218,7 +218,7 @@ contract AttacksTest is Funded {
         task = c.start(3, 4, 4);
         c.score(first(2), 2, BROKEN_SCORE);
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertEq(held(2), 80 * TOKEN);
     }
 
@@ -234,7 +234,7 @@ contract AttacksTest is Funded {
         c.join(5);
         c.score(ALL, 3, BROKEN_SCORE);
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertEq(held(3), 80 * TOKEN);
     }
 

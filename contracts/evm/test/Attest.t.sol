@@ -50,7 +50,7 @@ contract AttestTest is Base {
     function test_ADissenterChangesNothingWhereverItSitsAndWheneverItSends() public {
         for (uint256 i; i < 8; ++i) {
             uint256 before = vm.snapshotState();
-            if (i >= 4) c.answer(~only(i % 4));
+            if (i >= 4) c.sendMessages(~only(i % 4));
             c.attest(i % 4, "another", -8e6);
             c.step(ALL);
             vm.assertEq(rounds.parentOf(task), AGGREGATE);

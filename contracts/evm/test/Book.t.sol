@@ -41,7 +41,7 @@ contract BookTest is Funded {
         for (uint256 i; i < 6; ++i) {
             c.playWith(Phase.Training, i == 0 ? first(3) : ALL);
         }
-        c.windUp();
+        c.finishTask();
         vm.assertEq(held(3), 0);
         vm.assertEq(token.balanceOf(address(treasury)) - treasury.totalOwed(), COLLATERAL);
     }

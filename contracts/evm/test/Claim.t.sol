@@ -10,7 +10,7 @@ contract ClaimTest is Funded {
     }
 
     function testFuzz_AnyonePaysItToTheOwnerOnce(address sender) public {
-        c.windUp();
+        c.finishTask();
         vm.expectEmit();
         emit ITreasury.Claimed(task, 1, node(0), 160 * TOKEN);
         vm.prank(sender);
@@ -37,7 +37,7 @@ contract ClaimTest is Funded {
     function test_ADebtPaysNothing() public {
         c.score(ALL, 0, -8e6);
         c.play();
-        c.windUp();
+        c.finishTask();
         vm.assertTrue(c.points(0) < 0);
         vm.assertEq(treasury.claimableOf(task, 1), 0);
     }

@@ -44,7 +44,7 @@ contract CreateTaskTest is Base {
     }
 
     function test_WithMoneyTheNoticeCoversAnAppeal() public {
-        c.useMoney("TestToken.sol:TestToken", 0);
+        c.useTreasury("TestToken.sol:TestToken", 0);
         _bounded(12, APPEAL_SECONDS, 30 days, "noticeSeconds");
     }
 

@@ -19,7 +19,7 @@ contract DepositTest is Funded {
     function test_OnlyForANodeThatApprovesARunningTask() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.NotApproved.selector, node(4)));
         c.deposit(4);
-        c.windUp();
+        c.finishTask();
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskOver.selector, task));
         c.deposit(0);
     }

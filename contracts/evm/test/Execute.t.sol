@@ -19,7 +19,7 @@ contract ExecuteTest is ActionSigning {
     }
 
     function test_EveryKindHasItsOwnType() public {
-        c.useMoney("TestToken.sol:TestToken", COLLATERAL);
+        c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         task = c.start(4, 4, 4);
         c.playWith(Phase.Training, first(3));
         c.treasury().book(task);

@@ -25,7 +25,7 @@ contract ExpireTest is Base {
 
     function test_AnOpenRoundIsAbortedWithoutFaults() public {
         c.playTo(Phase.Training);
-        c.answer(first(3));
+        c.sendMessages(first(3));
         _expiresAfter(block.timestamp);
         assertPhase(Phase.Aborted);
         assertFaults(0, 0, 0);

@@ -26,7 +26,7 @@ contract FundTest is Funded {
     }
 
     function test_NotAfterTheEnd() public {
-        c.windUp();
+        c.finishTask();
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskOver.selector, task));
         c.fund(FUNDER, 1);
     }

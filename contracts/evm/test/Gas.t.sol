@@ -32,7 +32,7 @@ contract GasTest is Base {
             _step(ALL);
         }
         uint256 dissenter;
-        while (!c.owes(dissenter)) ++dissenter;
+        while (!c.isAwaited(dissenter)) ++dissenter;
         c.attest(dissenter, "another", 0);
         _step(ALL);
         assertPhase(Phase.Final);
@@ -48,7 +48,7 @@ contract GasTest is Base {
     function test_AllAdaptersAreBroken() public {
         _draw();
         for (uint256 i; i < 256; ++i) {
-            if (c.owes(i)) c.score(ALL, i, BROKEN_SCORE);
+            if (c.isAwaited(i)) c.score(ALL, i, BROKEN_SCORE);
         }
         for (uint256 i; i < 4; ++i) {
             _step(ALL);
@@ -75,7 +75,7 @@ contract GasTest is Base {
     }
 
     function _draw() private {
-        c.useMoney("TestToken.sol:TestToken", COLLATERAL);
+        c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         Terms memory terms = c.terms();
         (terms.proposers, terms.voters, terms.toleranceMicronats) = (16, 64, 250_000);
         task = c.create(terms, ALL);
@@ -86,25 +86,25 @@ contract GasTest is Base {
     /// All proposals are accepted, with different effects, so that every voter's ranking is evaluated in full.
     function _scoreDescending() private {
         for (uint256 p; p < 256; ++p) {
-            if (!c.owes(p)) continue;
+            if (!c.isAwaited(p)) continue;
             for (uint256 i; i < 8; ++i) {
                 c.score(first(32) << (32 * i), p, -int32(uint32(1 + 100 * p + i)));
             }
         }
     }
 
-    /// The first `count` of those whom the phase waits for.
+    /// The first `count` nodes that the phase is waiting for.
     function _owing(uint256 count) private view returns (uint256) {
         uint256 i;
         for (; count != 0; ++i) {
-            if (c.owes(i)) --count;
+            if (c.isAwaited(i)) --count;
         }
         return first(i);
     }
 
     function _step(uint256 nodes) private {
-        c.answer(nodes);
-        c.ripen();
+        c.sendMessages(nodes);
+        c.makePhaseDue();
         rounds.advance(task);
         _check("advance");
     }

@@ -3,31 +3,31 @@ pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
 
-/// The round of tests/bench/gas.py against gas.json and the targets; `make gas-snapshot` writes that file anew. Isolated,
-/// so that every call is a transaction: storage is cold, and the 21,000 and the calldata are counted.
+/// Checks the round of tests/bench/gas.py against gas.json (rewritten by `make gas-snapshot`) and the gas targets.
+/// Each call is an isolated transaction: storage is cold, and the base cost and the calldata are counted.
 /// forge-config: default.isolate = true
 contract GasSnapshotTest is Base {
-    mapping(Phase => uint256) private dearest;
+    mapping(Phase => uint256) private maxGas;
     uint256 private total;
 
     function test_WithoutMoney() public {
         task = c.start(8, 4, 8);
         _play();
-        _check(".proposal", dearest[Phase.Training], 130_000);
-        _check(".commit", dearest[Phase.Committing], 70_000);
-        _check(".reveal4", dearest[Phase.Revealing], 110_000);
-        _check(".attestation", dearest[Phase.Attesting], 90_000);
+        _check(".proposal", maxGas[Phase.Training], 130_000);
+        _check(".commit", maxGas[Phase.Committing], 70_000);
+        _check(".reveal4", maxGas[Phase.Revealing], 110_000);
+        _check(".attestation", maxGas[Phase.Attesting], 90_000);
         _check(".round8", total, 4_000_000);
     }
 
     function test_WithMoney() public {
-        c.useMoney("TestToken.sol:TestToken", COLLATERAL);
+        c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         task = c.start(8, 4, 8);
         c.fund(FUNDER, 3000 * TOKEN);
         _play();
         c.treasury().book(task);
         _count();
-        c.windUp();
+        c.finishTask();
         for (uint64 group = 1; group <= 8; ++group) {
             c.treasury().claim(task, group);
             _count();
@@ -42,12 +42,12 @@ contract GasSnapshotTest is Base {
         while (c.isOpen()) {
             Phase phase = c.phase();
             for (uint256 i; i < 8; ++i) {
-                if (!c.owes(i)) continue;
+                if (!c.isAwaited(i)) continue;
                 Address.functionCall(address(rounds), c.callOf(i));
                 uint256 spent = _count();
-                if (spent > dearest[phase]) dearest[phase] = spent;
+                if (spent > maxGas[phase]) maxGas[phase] = spent;
             }
-            c.ripen();
+            c.makePhaseDue();
             rounds.advance(task);
             _count();
         }

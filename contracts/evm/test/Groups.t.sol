@@ -19,7 +19,7 @@ contract GroupsTest is Funded {
         deploy(COUNCIL);
         owner = vm.addr(OWNER_KEY);
         _admit(owner, owner);
-        useMoney("TestToken.sol:TestToken", COLLATERAL);
+        useTreasury("TestToken.sol:TestToken", COLLATERAL);
         c.play();
         earned = uint256(c.points(3)) * TOKEN / 1000;
         vm.assertTrue(earned > 0);
@@ -35,7 +35,7 @@ contract GroupsTest is Funded {
         _expectNoConsent(node(4), signer(4));
 
         _admit(owner, owner);
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.claim(task, GROUP), earned);
     }
 
@@ -103,7 +103,7 @@ contract GroupsTest is Funded {
 
     function test_TheOwnerNamesThePayee() public {
         _changePayee(PAYEE);
-        c.windUp();
+        c.finishTask();
         vm.expectEmit();
         emit ITreasury.Claimed(task, GROUP, PAYEE, earned);
         treasury.claim(task, GROUP);
@@ -112,7 +112,7 @@ contract GroupsTest is Funded {
 
     function test_ADismissedOwnerIsNotPaidButItsSuccessorIs() public {
         _dismiss(owner);
-        c.windUp();
+        c.finishTask();
         _expectHeld();
 
         _consent(node(4), signer(4));
@@ -127,7 +127,7 @@ contract GroupsTest is Funded {
     function test_AThiefOfTheOwnersKeyGetsNothingOnceTheOwnerIsDismissed() public {
         _changePayee(THIEF);
         _dismiss(owner);
-        c.windUp();
+        c.finishTask();
         _expectHeld();
         _changePayee(THIEF);
         _consent(THIEF, THIEF);
@@ -148,7 +148,7 @@ contract GroupsTest is Funded {
     function test_ADismissedPayeeIsNotPaid() public {
         _changePayee(node(3));
         _dismiss(node(3));
-        c.windUp();
+        c.finishTask();
         _expectHeld();
         _changePayee(PAYEE);
         vm.assertEq(treasury.claim(task, GROUP), earned);
@@ -156,7 +156,7 @@ contract GroupsTest is Funded {
 
     function test_HeldPayIsNeitherRefundedNorLost() public {
         _dismiss(owner);
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN - rounds.earnedOf(task) * TOKEN / 1000);
         vm.warp(block.timestamp + 3650 days);
         _admit(owner, owner);
@@ -178,7 +178,7 @@ contract GroupsTest is Funded {
         vm.warp(block.timestamp + 1);
         c.play();
         c.play();
-        c.windUp();
+        c.finishTask();
 
         uint256 taken;
         for (uint64 group = 5; group <= 8; ++group) {

@@ -3,11 +3,11 @@ pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
 
-// Five groups; the last node is the first one's sister.
+// Five groups; the last node is in the first node's group.
 uint256 constant NODES = 6;
 uint64 constant GROUPS = 5;
 
-/// Makes any call in any order, and a new task when the last is over. A refusal is fine; a panic is not.
+/// Makes random calls, and creates a new task when the last one ends. Reverts are allowed; panics are not.
 contract Handler {
     Consortium private immutable c;
     /// What each task's pool has paid out.
@@ -19,23 +19,23 @@ contract Handler {
         c = c_;
     }
 
-    /// A few phases, in which most answer. A phase only moves on, and takes no message twice.
-    function play(uint256 dice) external {
-        for (uint256 steps = 1 + dice % 7; steps != 0; --steps) {
-            dice = uint256(keccak256(abi.encode(dice)));
-            if (c.tasks().statusOf(c.task()).endedAt != 0) _renew(dice);
+    /// Plays a few phases in which most nodes respond. Phases only advance, and accept no message twice.
+    function play(uint256 entropy) external {
+        for (uint256 steps = 1 + entropy % 7; steps != 0; --steps) {
+            entropy = uint256(keccak256(abi.encode(entropy)));
+            if (c.tasks().statusOf(c.task()).endedAt != 0) _renew(entropy);
             if (!c.isOpen() && !_try(address(c), abi.encodeCall(c.request, ()))) return;
             Phase before = c.phase();
-            if (before == Phase.Requested) _chooseScores(dice);
-            if (block.timestamp <= c.deadline()) c.answer(dice | dice >> 8 | dice >> 16);
-            if (!c.owes(dice % NODES)) vm.assertFalse(_try(address(c.rounds()), c.callOf(dice % NODES)));
+            if (before == Phase.Requested) _chooseScores(entropy);
+            if (block.timestamp <= c.deadline()) c.sendMessages(entropy | entropy >> 8 | entropy >> 16);
+            if (!c.isAwaited(entropy % NODES)) vm.assertFalse(_try(address(c.rounds()), c.callOf(entropy % NODES)));
             vm.assertTrue(c.step(0) > before);
         }
     }
 
-    function order(uint256 dice) external {
-        dice = uint256(keccak256(abi.encode(dice)));
-        (uint64 task, uint256 i, uint256 kind) = (c.task(), (dice >> 8) % NODES, dice % 16);
+    function govern(uint256 entropy) external {
+        entropy = uint256(keccak256(abi.encode(entropy)));
+        (uint64 task, uint256 i, uint256 kind) = (c.task(), (entropy >> 8) % NODES, entropy % 16);
         (address tasks, address registry) = (address(c.tasks()), address(c.registry()));
         if (kind == 0) _try(tasks, abi.encodeCall(ITasks.pause, (task)));
         if (kind == 1) _try(tasks, abi.encodeCall(ITasks.cancel, (task)));
@@ -49,18 +49,18 @@ contract Handler {
         burnt -= c.treasury().totalOwed() - owed;
     }
 
-    function comeOrGo(uint256 dice) external {
-        uint256 i = dice % NODES;
-        _try(address(c), dice % 5 == 4 ? abi.encodeCall(c.revoke, (i)) : abi.encodeCall(c.join, (i)));
-        if (dice % 7 == 0) _try(address(c), abi.encodeCall(c.deposit, (i)));
+    function comeOrGo(uint256 entropy) external {
+        uint256 i = entropy % NODES;
+        _try(address(c), entropy % 5 == 4 ? abi.encodeCall(c.revoke, (i)) : abi.encodeCall(c.join, (i)));
+        if (entropy % 7 == 0) _try(address(c), abi.encodeCall(c.deposit, (i)));
     }
 
-    function wait(uint256 dice) external {
-        vm.warp(block.timestamp + (dice % 23 == 22 ? 31 days : dice % 7 == 6 ? APPEAL_SECONDS : 20));
+    function wait(uint256 entropy) external {
+        vm.warp(block.timestamp + (entropy % 23 == 22 ? 31 days : entropy % 7 == 6 ? APPEAL_SECONDS : 20));
         _try(address(c.tasks()), abi.encodeCall(ITasks.expire, (c.task())));
     }
 
-    /// Asks the treasury for all that it might owe one node and one funder.
+    /// Collects everything that the treasury might owe one node and one funder.
     function collect(uint64 task, uint256 i) external {
         (task, i) = (task % c.task() + 1, i % NODES);
         ITreasury treasury = c.treasury();
@@ -74,25 +74,25 @@ contract Handler {
         paid[task] += balance - c.token().balanceOf(address(treasury));
     }
 
-    function _renew(uint256 dice) private {
-        c.useTolerance(uint32(dice % 3) * 150_000);
-        c.start(0, uint8(2 + dice % 4), uint8(3 + dice % 3));
+    function _renew(uint256 entropy) private {
+        c.useTolerance(uint32(entropy % 3) * 150_000);
+        c.start(0, uint8(2 + entropy % 4), uint8(3 + entropy % 3));
         for (uint256 i; i < NODES; ++i) {
             _try(address(c), abi.encodeCall(c.join, (i)));
         }
-        c.fund(FUNDER, 1 + dice % 1e21);
-        c.fund(STRANGER, 1 + dice % 999);
+        c.fund(FUNDER, 1 + entropy % 1e21);
+        c.fund(STRANGER, 1 + entropy % 999);
     }
 
-    function _chooseScores(uint256 dice) private {
-        c.useSeed(bytes32(dice));
+    function _chooseScores(uint256 entropy) private {
+        c.useSeed(bytes32(entropy));
         int32[7] memory scores = [BROKEN_SCORE, UNAVAILABLE_SCORE, -300_000, 0, 7, 100_000, 8e6];
         for (uint256 i; i < NODES; ++i) {
-            c.score(dice >> (8 * i) | dice >> (9 * i + 64), i, scores[(dice >> (16 * i)) % 7]);
+            c.score(entropy >> (8 * i) | entropy >> (9 * i + 64), i, scores[(entropy >> (16 * i)) % 7]);
         }
     }
 
-    /// As the council, which may do all that a stranger may.
+    /// Calls as the council, which can also do everything that any other account can.
     function _try(address target, bytes memory call) private returns (bool) {
         if (target != address(c)) vm.prank(COUNCIL);
         (bool isTaken, bytes memory reason) = target.call(call);
@@ -139,7 +139,7 @@ contract InvariantsTest is Funded {
         _checkRounds(c.task());
     }
 
-    /// From wherever the calls have led, all get their money out in bounded time, without an order. Only held pay stays.
+    /// From any state, everyone can withdraw within a limited time without the council. Only held pay remains.
     function afterInvariant() public {
         vm.warp(block.timestamp + 31 days);
         if (tasks.statusOf(c.task()).endedAt == 0) tasks.expire(c.task());
@@ -160,7 +160,7 @@ contract InvariantsTest is Funded {
     function test_TheHandlerReachesWhatMatters() public {
         for (uint256 i; i < 24; ++i) {
             handler.play(i);
-            handler.order(i);
+            handler.govern(i);
         }
         afterInvariant();
         invariant_TheBooksAreTrueAndNobodysKeyOrGroupChanges();

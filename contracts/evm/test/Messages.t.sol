@@ -3,7 +3,7 @@ pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
 
-/// What all five messages of a round have in common.
+/// Tests the checks that all five round messages share.
 contract MessagesTest is Base {
     modifier inEveryPhase() {
         for (c.playTo(Phase.Training); c.isOpen(); c.step(ALL)) {
@@ -32,7 +32,7 @@ contract MessagesTest is Base {
         uint64 deadline = c.deadline();
         vm.warp(deadline + 1);
         vm.expectRevert(abi.encodeWithSelector(Errors.DeadlinePassed.selector, deadline));
-        c.answer(only(0));
+        c.sendMessages(only(0));
         vm.warp(deadline);
     }
 

@@ -8,7 +8,7 @@ contract PauseTest is Base {
         c.score(ALL, 0, BROKEN_SCORE);
         for (uint256 phase = 1; phase < uint256(Phase.Final); ++phase) {
             c.playTo(Phase(phase));
-            c.answer(first(3));
+            c.sendMessages(first(3));
             vm.expectEmit();
             emit ITasks.TaskPauseChanged(task, true);
             vm.prank(COUNCIL);

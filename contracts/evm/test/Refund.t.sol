@@ -9,7 +9,7 @@ contract RefundTest is Funded {
         c.fund(STRANGER, 500 * TOKEN);
         c.play();
         vm.assertEq(treasury.refundableOf(task, FUNDER), 0);
-        c.windUp();
+        c.finishTask();
         vm.expectEmit();
         emit ITreasury.Refunded(task, FUNDER, 2000 * TOKEN);
         treasury.refund(task, FUNDER);
@@ -23,7 +23,7 @@ contract RefundTest is Funded {
         c.fund(STRANGER, uint256(amount) + 1);
         c.score(ALL, 0, score / 2);
         c.play();
-        c.windUp();
+        c.finishTask();
         uint256 paid = treasury.refundableOf(task, FUNDER) + treasury.refundableOf(task, STRANGER);
         for (uint64 group = 1; group <= 4; ++group) {
             paid += treasury.claimableOf(task, group);
@@ -34,7 +34,7 @@ contract RefundTest is Funded {
 
     function test_AnUnfundedTaskRefundsNothing() public {
         task = c.start(4, 4, 4);
-        c.windUp();
+        c.finishTask();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToRefund.selector, FUNDER));
         treasury.refund(task, FUNDER);
     }

@@ -17,7 +17,7 @@ contract RelayTest is Base {
     }
 
     function test_WhatWasSentBeforeIsSkipped() public {
-        c.answer(only(1));
+        c.sendMessages(only(1));
         _skipsSecond(c.callOf(1), Errors.AlreadySent.selector);
     }
 
@@ -63,6 +63,6 @@ contract RelayTest is Base {
         vm.expectEmit();
         emit IRounds.RelaySkipped(1, keccak256(call), reason);
         rounds.relay{gas: 500_000}(calls);
-        vm.assertFalse(c.owes(0) || c.owes(2) || c.owes(3));
+        vm.assertFalse(c.isAwaited(0) || c.isAwaited(2) || c.isAwaited(3));
     }
 }

@@ -66,7 +66,7 @@ contract RotateTest is Base {
         c.playTo(Phase.Training);
         c.rotate(0, vm.addr(77));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, vm.addr(77)));
-        c.answer(only(0));
+        c.sendMessages(only(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, vm.addr(77)));
         c.join(0);
         c.sendAs(HELPER, c.callOf(0, Phase.Training, sign(77, c.digestOf(0))));

@@ -136,8 +136,8 @@ contract RulesTest {
         ballot.hasRevealed = _random(seed, proposals) % 8 != 0;
         int32[8] memory edges = [BROKEN_SCORE, UNAVAILABLE_SCORE, -8e6, 8e6, -1e6, -1, 0, 1];
         for (uint256 p; ballot.hasRevealed && p < proposals; ++p) {
-            uint256 dice = _random(seed, p);
-            ballot.scores[p] = dice % 11 < 8 ? edges[dice % 11] : int32(uint32(dice % 16e6)) - 8e6;
+            uint256 entropy = _random(seed, p);
+            ballot.scores[p] = entropy % 11 < 8 ? edges[entropy % 11] : int32(uint32(entropy % 16e6)) - 8e6;
         }
     }
 

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 import {Answer} from "./helpers/ContractSigner.sol";
 
-/// Who may speak for a node. The lens must say the same as the rounds.
+/// Tests who can sign for a node. `Lens` must agree with `Rounds`.
 contract SignersTest is Base {
     function setUp() public override {
         super.setUp();
@@ -66,7 +66,7 @@ contract SignersTest is Base {
         _check("", true);
     }
 
-    /// It answers with the query, which begins with the word of ERC-1271 if the digest begins with zeros.
+    /// It echoes the calldata, which begins with the ERC-1271 magic value if the digest begins with zeros.
     function test_TheIdentityPrecompileSignsNothing() public view {
         vm.assertFalse(c.lens().isSignedBy(address(4), 0, ""));
     }

@@ -4,13 +4,13 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 import {MisbehavingToken} from "./helpers/MisbehavingToken.sol";
 
-/// Tokens with odd habits.
+/// Tests the treasury with non-standard ERC-20 tokens.
 contract TokensTest is Funded {
     MisbehavingToken private odd;
 
     function setUp() public override {
         deploy(COUNCIL);
-        useMoney("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
+        useTreasury("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
         odd = MisbehavingToken(address(token));
     }
 
@@ -26,7 +26,7 @@ contract TokensTest is Funded {
 
     function test_ABlockedAccountHoldsUpNobodyElseAndLosesNothing() public {
         c.play();
-        c.windUp();
+        c.finishTask();
         odd.blockAccount(node(0));
         vm.expectRevert();
         treasury.claim(task, 1);
@@ -38,10 +38,10 @@ contract TokensTest is Funded {
     }
 
     function test_NoReturnValueIsFine() public {
-        odd.keepSilent();
+        odd.omitReturnValue();
         c.grow(5);
         c.join(4);
-        c.windUp();
+        c.finishTask();
         treasury.withdraw(task, node(4));
         vm.assertEq(token.balanceOf(node(4)), COLLATERAL);
     }
@@ -50,13 +50,13 @@ contract TokensTest is Funded {
         odd.refuse();
         c.playWith(Phase.Training, first(3));
         assertPhase(Phase.Final);
-        c.windUp();
+        c.finishTask();
         vm.expectRevert();
         treasury.withdraw(task, node(0));
     }
 
     function test_WithoutCollateralNothingIsMoved() public {
-        useMoney("MisbehavingToken.sol:MisbehavingToken", 0);
+        useTreasury("MisbehavingToken.sol:MisbehavingToken", 0);
         c.playWith(Phase.Training, first(3));
         vm.expectEmit();
         emit ITreasury.Fined(task, 1, node(3), Fault.Silent, 0, uint64(block.timestamp) + APPEAL_SECONDS);
@@ -65,10 +65,10 @@ contract TokensTest is Funded {
     }
 
     function test_AHugeSupplyDoesNotOverflow() public {
-        useMoney("MisbehavingToken.sol:MisbehavingToken", type(uint96).max);
+        useTreasury("MisbehavingToken.sol:MisbehavingToken", type(uint96).max);
         c.fund(FUNDER, 3e76);
         c.playWith(Phase.Training, first(3));
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.claim(task, 1), 2e75 + 200 * TOKEN);
         vm.assertEq(treasury.refund(task, FUNDER), 2e76 + 2000 * TOKEN);
     }
@@ -76,7 +76,7 @@ contract TokensTest is Funded {
     function test_AGiftChangesNothing() public {
         vm.prank(address(c));
         token.transfer(address(treasury), TOKEN);
-        c.windUp();
+        c.finishTask();
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 

@@ -45,7 +45,7 @@ contract WiringTest is Base {
     }
 
     function test_ATreasuryKeepsOutOfOtherTasks() public {
-        c.useMoney("TestToken.sol:TestToken", COLLATERAL);
+        c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         ITreasury treasury = c.treasury();
         vm.startPrank(COUNCIL);
         vm.expectRevert(abi.encodeWithSelector(ITreasury.WrongTreasury.selector, task));

@@ -37,7 +37,7 @@ abstract contract ActionSigning is Base {
         keyOf[account] = key;
     }
 
-    /// An action that lasts as long as it may, signed by the first `count` members; `head` begins its type string.
+    /// An action with the latest allowed expiry, signed by the first `count` members; `head` begins its type string.
     function draft(address target, string memory head, bytes memory call, uint256 count)
         internal
         returns (Action memory action)

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "../../src/Errors.sol" as Errors;
 import "./Consortium.sol";
 
-/// Four nodes that approve a task without money. A usual round credits them 160, 220, 280 and 340 thousand points.
+/// Four nodes that approve a task without a treasury. A default round credits them 160, 220, 280 and 340 thousand points.
 abstract contract Base {
     Consortium internal c;
     IRegistry internal registry;
@@ -27,9 +27,9 @@ abstract contract Base {
     }
 
     function assertFaults(uint256 silent, uint256 unrevealed, uint256 broken) internal view {
-        vm.assertEq(c.guilty(Fault.Silent), silent);
-        vm.assertEq(c.guilty(Fault.Unrevealed), unrevealed);
-        vm.assertEq(c.guilty(Fault.Broken), broken);
+        vm.assertEq(c.nodesWithFault(Fault.Silent), silent);
+        vm.assertEq(c.nodesWithFault(Fault.Unrevealed), unrevealed);
+        vm.assertEq(c.nodesWithFault(Fault.Broken), broken);
     }
 
     function assertStanding(uint256 i, Standing standing, int256 effectMicronats) internal view {
@@ -39,18 +39,18 @@ abstract contract Base {
     }
 }
 
-/// The same with money: 100 tokens of collateral each, and a pool of 3,000, so that a thousand points are one token.
+/// The same with a treasury: 100 tokens of collateral each, and a pool of 3,000, so that a thousand points are one token.
 abstract contract Funded is Base {
     ITreasury internal treasury;
     IERC20 internal token;
 
     function setUp() public virtual override {
         deploy(COUNCIL);
-        useMoney("TestToken.sol:TestToken", COLLATERAL);
+        useTreasury("TestToken.sol:TestToken", COLLATERAL);
     }
 
-    function useMoney(string memory tokenArtifact, uint96 collateral) internal {
-        c.useMoney(tokenArtifact, collateral);
+    function useTreasury(string memory tokenArtifact, uint96 collateral) internal {
+        c.useTreasury(tokenArtifact, collateral);
         (treasury, token) = (c.treasury(), c.token());
         task = c.start(4, 4, 4);
         c.fund(FUNDER, 3000 * TOKEN);

@@ -20,7 +20,7 @@ uint256 constant TOKEN = 1e18;
 uint96 constant COLLATERAL = 100e18;
 uint32 constant APPEAL_SECONDS = 3 days;
 uint32 constant NOTICE_SECONDS = 5 days;
-bytes32 constant INITIAL_ADAPTER = keccak256("genesis");
+bytes32 constant INITIAL_ADAPTER = keccak256("initial adapter");
 bytes32 constant AGGREGATE = keccak256("aggregate");
 address constant COUNCIL = address(0xC0);
 address constant HELPER = address(0x4E1);
@@ -76,7 +76,7 @@ contract Consortium {
     bytes32 private seed = keccak256("seed");
     /// With the default of 0, the proposers' points are proportional to their effects.
     uint32 private toleranceMicronats;
-    /// Differences from the usual score, which is 0.1 nats for node 0, 0.2 for node 1, and so on.
+    /// Differences from the default score, which is 0.1 nats for node 0, 0.2 for node 1, and so on.
     mapping(uint256 voter => mapping(uint256 proposer => int256)) private bias;
     uint256[] private opened;
 
@@ -94,7 +94,7 @@ contract Consortium {
 
     // ------------------------------------------------------------------------------------------------- nodes and tasks
 
-    /// Admits nodes until there are `count`, the last first: no order comes for free.
+    /// Admits nodes until there are `count`, in reverse, so that no test relies on sorted admissions.
     function grow(uint256 count) public {
         uint256 known = size;
         for (uint256 i = count; i > known; --i) {
@@ -134,7 +134,7 @@ contract Consortium {
         (result.toleranceMicronats, result.gate) = (toleranceMicronats, address(treasury));
     }
 
-    /// A new task that `members` have joined.
+    /// Creates a task that `members` have joined.
     function create(Terms memory terms_, uint256 members) public returns (uint64) {
         vm.prank(council);
         task = tasks.createTask(terms_);
@@ -144,7 +144,7 @@ contract Consortium {
         return task;
     }
 
-    /// A new task of the first `seats` nodes.
+    /// Creates a task for the first `seats` nodes.
     function start(uint256 seats, uint8 maxProposers, uint8 maxVoters) external returns (uint64) {
         grow(seats);
         Terms memory terms_ = terms();
@@ -157,7 +157,7 @@ contract Consortium {
         toleranceMicronats = micronats;
     }
 
-    function turnTo(uint64 task_) external {
+    function selectTask(uint64 task_) external {
         task = task_;
     }
 
@@ -173,8 +173,8 @@ contract Consortium {
         tasks.revoke(message, sign(i + 1, digest(message)));
     }
 
-    /// Tasks from now on have a treasury.
-    function useMoney(string calldata tokenArtifact, uint96 collateral) external {
+    /// Deploys a treasury for the tasks created from now on.
+    function useTreasury(string calldata tokenArtifact, uint96 collateral) external {
         token = IERC20(vm.deployCode(tokenArtifact, abi.encode(this)));
         treasury = ITreasury(vm.deployCode("Treasury.sol:Treasury", abi.encode(rounds, token, collateral)));
         token.approve(address(treasury), type(uint256).max);
@@ -193,7 +193,7 @@ contract Consortium {
     }
 
     /// Ends the task if it is running, books all rounds, and waits out the appeal window.
-    function windUp() external {
+    function finishTask() external {
         if (tasks.statusOf(task).endedAt == 0) {
             vm.prank(council);
             tasks.cancel(task);
@@ -208,10 +208,10 @@ contract Consortium {
         seed = seed_;
     }
 
-    /// What `voters` say of a proposer from now on.
+    /// Sets the score that `voters` give a proposer from now on.
     function score(uint256 voters, uint256 proposer, int32 value) external {
         for (uint256 i; i < size; ++i) {
-            if (voters & only(i) != 0) bias[i][proposer] = value - _usualScore(proposer);
+            if (voters & only(i) != 0) bias[i][proposer] = value - _defaultScore(proposer);
         }
     }
 
@@ -220,16 +220,16 @@ contract Consortium {
         rounds.requestRound(task);
     }
 
-    /// Those of `nodes` who owe the phase a message send it.
-    function answer(uint256 nodes) public {
+    /// Sends the message of each of `nodes` that the phase is waiting for.
+    function sendMessages(uint256 nodes) public {
         for (uint256 i; i < size; ++i) {
-            if (nodes & only(i) == 0 || !owes(i)) continue;
+            if (nodes & only(i) == 0 || !isAwaited(i)) continue;
             Address.functionCall(address(rounds), callOf(i));
         }
     }
 
     /// Makes the phase due: by the seed, or by its deadline if messages are missing.
-    function ripen() public {
+    function makePhaseDue() public {
         Header memory now_ = header();
         if (now_.phase == Phase.Requested) {
             vm.roll(block.number + 2);
@@ -244,14 +244,14 @@ contract Consortium {
         if (!rounds.isDue(task)) vm.warp(now_.deadline + 1);
     }
 
-    /// One phase, in which only `nodes` answer.
+    /// Plays one phase in which only `nodes` respond.
     function step(uint256 nodes) public returns (Phase) {
-        answer(nodes);
-        ripen();
+        sendMessages(nodes);
+        makePhaseDue();
         return rounds.advance(task);
     }
 
-    /// Plays the open round, or a new one, until `target` or its close; all answer.
+    /// Plays the open round, or a new one, until `target` or its close; all nodes respond.
     function playTo(Phase target) public {
         if (!isOpen()) request();
         while (phase() < target) step(ALL);
@@ -261,7 +261,7 @@ contract Consortium {
         playTo(Phase.Final);
     }
 
-    /// A whole round, in one phase of which only `nodes` answer.
+    /// Plays a whole round, with one phase in which only `nodes` respond.
     function playWith(Phase thin, uint256 nodes) external {
         playTo(thin);
         if (step(nodes) < Phase.Final) play();
@@ -294,7 +294,7 @@ contract Consortium {
     function reveal(uint256 i) public view returns (Reveal memory) {
         int32[] memory scores = new int32[](opened.length);
         for (uint256 p; p < scores.length; ++p) {
-            scores[p] = int32(_usualScore(opened[p]) + bias[i][opened[p]]);
+            scores[p] = int32(_defaultScore(opened[p]) + bias[i][opened[p]]);
         }
         return Reveal(node(i), task, round(), context(), scores, keccak256(abi.encode("salt", i)));
     }
@@ -305,7 +305,7 @@ contract Consortium {
         return Commit(m.node, m.task, m.round, m.context, commitment);
     }
 
-    /// Node i's usual message of this phase, as a call of the rounds contract.
+    /// Node i's default message of this phase, as a call of the rounds contract.
     function callOf(uint256 i) public view returns (bytes memory) {
         return callOf(i, phase(), sign(i + 1, digestOf(i)));
     }
@@ -318,7 +318,7 @@ contract Consortium {
         return abi.encodeCall(IRounds.attest, (_attestation(i), signature));
     }
 
-    /// What node i signs in this phase.
+    /// The digest that node i signs in this phase.
     function digestOf(uint256 i) public view returns (bytes32) {
         Phase kind = phase();
         if (kind == Phase.Training) return digest(proposal(opening(i)));
@@ -414,7 +414,7 @@ contract Consortium {
         return rounds.participantOf(task, round(), node(i));
     }
 
-    function owes(uint256 i) public view returns (bool) {
+    function isAwaited(uint256 i) public view returns (bool) {
         Participant memory its = seat(i);
         if (its.proposerRank == 0 && its.voterRank == 0) return false;
         Phase kind = phase();
@@ -427,10 +427,10 @@ contract Consortium {
 
     /// The first node that the phase does not wait for.
     function idle() external view returns (uint256 i) {
-        while (owes(i)) ++i;
+        while (isAwaited(i)) ++i;
     }
 
-    /// Whom a request would seat.
+    /// The nodes that a request would seat.
     function nextSeats() external view returns (uint256 nodes) {
         address[] memory seats = lens.seatsOf(task);
         for (uint256 i; i < seats.length; ++i) {
@@ -440,7 +440,7 @@ contract Consortium {
     }
 
     /// The nodes that have this fault.
-    function guilty(Fault fault) public view returns (uint256 nodes) {
+    function nodesWithFault(Fault fault) public view returns (uint256 nodes) {
         Results memory results = rounds.resultsOf(task, round());
         for (uint256 i; i < results.nodes.length; ++i) {
             if (results.faults[i] == fault) nodes |= only(_keyOf(results.nodes[i]) - 1);
@@ -469,7 +469,7 @@ contract Consortium {
         return Attestation(node(i), task, round(), context(), AGGREGATE, 1000);
     }
 
-    function _usualScore(uint256 proposer) private pure returns (int256) {
+    function _defaultScore(uint256 proposer) private pure returns (int256) {
         return 100_000 * int256(proposer % 64 + 1);
     }
 

@@ -3,18 +3,18 @@ pragma solidity ^0.8.30;
 
 import {IERC1271} from "@openzeppelin/contracts/interfaces/IERC1271.sol";
 
-/// How a contract signer answers.
+/// How a contract signer responds.
 enum Answer {
     /// Accepts one digest, as ERC-1271 says.
     Honest,
-    /// Burns what gas it is given.
+    /// Consumes all gas.
     Burn,
     Revert,
-    /// As Honest, and a hundred kilobytes more.
+    /// Like Honest, with 100 kB of extra return data.
     Huge,
-    /// Less than a word.
+    /// Returns fewer than 32 bytes.
     Short,
-    /// Another word than that of ERC-1271.
+    /// Returns something other than the ERC-1271 magic value.
     OtherWord
 }
 

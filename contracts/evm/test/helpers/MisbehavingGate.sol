@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// A gate that uses up its gas until `gasToLeave` is left, and then answers or reverts with `size` bytes.
+/// A gate that uses up its gas until `gasToLeave` is left, and then returns or reverts with `size` bytes.
 contract MisbehavingGate {
     uint256 private immutable word;
     uint256 private immutable size;

@@ -3,7 +3,7 @@ pragma solidity ^0.8.30;
 
 import {ERC20} from "@openzeppelin/contracts/token/ERC20/ERC20.sol";
 
-/// A token whose habits can be switched on at any time. It always refuses to move nothing.
+/// A token with non-standard behaviours that can be enabled at any time. Zero transfers always revert.
 contract MisbehavingToken is ERC20("Odd", "ODD") {
     bool private takesFee;
     bool private saysNothing;
@@ -11,20 +11,20 @@ contract MisbehavingToken is ERC20("Odd", "ODD") {
     address private blocked;
     address private target;
     bytes private message;
-    /// What the last call back was answered.
+    /// The result of the last reentrant call.
     bytes public answer;
 
     constructor(address holder) {
         _mint(holder, type(uint256).max);
     }
 
-    /// Keeps a hundredth of what it moves.
+    /// Charges a 1% transfer fee.
     function charge() external {
         takesFee = true;
     }
 
     /// Returns no value, like USDT.
-    function keepSilent() external {
+    function omitReturnValue() external {
         saysNothing = true;
     }
 
@@ -37,7 +37,7 @@ contract MisbehavingToken is ERC20("Odd", "ODD") {
         blocked = account;
     }
 
-    /// Makes the next transfer call back.
+    /// Makes the next transfer re-enter.
     function arm(address target_, bytes calldata message_) external {
         (target, message) = (target_, message_);
     }

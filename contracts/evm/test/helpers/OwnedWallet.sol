@@ -5,7 +5,7 @@ import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 
 import {Answer, ContractSigner} from "./ContractSigner.sol";
 
-/// A wallet that has signed what its owner's key signed. The hub's tests deploy it on a real node.
+/// An ERC-1271 wallet that accepts its owner's signatures. The hub's tests deploy it on a real node.
 contract OwnedWallet is ContractSigner {
     address public immutable owner;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-/// What a call cost.
+/// The gas used by a call.
 struct GasUsed {
     uint64 gasLimit;
     uint64 gasTotalUsed;
@@ -55,7 +55,7 @@ interface Vm {
 
 Vm constant vm = Vm(address(uint160(uint256(keccak256("hevm cheat code")))));
 
-/// `value` brought into least … most.
+/// Maps `value` into the given range.
 function bound(uint256 value, uint256 least, uint256 most) pure returns (uint256) {
     if (value >= least && value <= most) return value;
     uint256 size = most - least;

@@ -225,7 +225,7 @@ def test_a_parent_with_another_manifest_is_bad_input(world: LocalWorld, tmp_path
     assert "is missing" in done.stderr
 
 
-def test_genesis_is_reproducible(world: LocalWorld, tmp_path: Path) -> None:
+def test_initial_adapter_is_reproducible(world: LocalWorld, tmp_path: Path) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     done = run(
         *("init-adapter", "--draft", str(tmp_path / "draft.json")),

@@ -151,7 +151,7 @@ def test_any_changed_file_is_noticed_although_its_digest_is_remembered(tmp_path:
         model_cache.find(wanted, tmp_path / "cache")
 
 
-def test_genesis_is_reproducible_and_changes_nothing(folder: Path) -> None:
+def test_initial_adapter_is_reproducible_and_changes_nothing(folder: Path) -> None:
     first = adapters.create_initial_adapter(LORA, base(folder), seed=1)
     again = adapters.create_initial_adapter(LORA, base(folder), seed=1)
     other = adapters.create_initial_adapter(LORA, base(folder), seed=2)
