@@ -87,7 +87,7 @@ def check_certificate_validity(
     if now < not_before:
         return failed(
             name,
-            f"not valid before {not_before:%Y-%m-%d %H:%M} UTC, but the local time is {now:%Y-%m-%d %H:%M} UTC: "
+            f"not valid before {not_before:%Y-%m-%d %H:%M} UTC, but it is now {now:%Y-%m-%d %H:%M} UTC: "
             "correct the clock of this machine or of the issuer",
         )
     if now >= not_after:

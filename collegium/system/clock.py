@@ -23,12 +23,15 @@ class SystemClock:
     """The real clock."""
 
     def now_unix_s(self) -> float:
+        """Return ``time.time()``."""
         return time.time()
 
     def monotonic_s(self) -> float:
+        """Return ``time.monotonic()``."""
         return time.monotonic()
 
     def sleep(self, seconds: float) -> None:
+        """Call ``time.sleep``."""
         time.sleep(seconds)
 
 

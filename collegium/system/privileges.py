@@ -79,8 +79,8 @@ class _ResolvedPath:
         if self.owners and (self.is_redirected or not stat.S_ISDIR(status.st_mode)):
             first, second = (Account.lookup(uid).name for uid in (self.owners[-1][0], status.st_uid))
             raise UnsafePathError(
-                f"root does not use {self.path}: the user {first} controls the path to {entry}, which belongs "
-                f"to {second}. Give all of it to one user with chown, or run the command as that user"
+                f"root does not use {self.path}: the user {first} controls the path to {entry}, which "
+                f"belongs to {second}. Give it all to one user with chown, or run the command as that user"
             )
         self.owners.append((status.st_uid, entry))
 

@@ -2,7 +2,7 @@
 
 ``die_with_parent`` makes the kernel signal a process when its parent dies.
 
-A ``ProcessTree`` is everything that a supervisor starts, directly or not. Members are found by a mark in their
+A ``ProcessTree`` is all that a supervisor starts, directly or not. Members are found by a mark in their
 environment, not by ancestry, because daemons start new sessions and orphans are reparented. A watchdog
 process holds one end of a pipe to the supervisor. When the supervisor dies, the pipe closes, and the watchdog
 kills the tree and removes its scratch folder. Trees nest: killing the outer tree also kills the inner one,

@@ -27,7 +27,7 @@ exec 3<&0
   kill -KILL 0; }} >/dev/null 2>&1 &
 exec "$@" 3<&- </dev/null
 """
-"""Shell script that execs ``$@`` and leaves a subshell behind, which kills the process group when stdin closes.
+"""Shell script that execs ``$@`` and leaves a subshell that kills the process group when stdin closes.
 
 Stdin is a pipe from the supervisor, so it closes however the supervisor dies. ``$0`` is the grace period, in
 polls.
@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class Isolation(Enum):
-    """How a child is separated from its supervisor. In a process group of its own, Ctrl-C does not reach it."""
+    """How a child is separated from its supervisor. Ctrl-C does not reach a separate process group."""
 
     NONE = auto()
     """The child shares the supervisor's process group; only the child itself is signalled."""

@@ -148,7 +148,7 @@ def find_tls_problem(certificate: Path, key: Path, ca_file: Path | None, host: s
     except ssl.SSLCertVerificationError as error:
         remedy = "get a new one"
         if "issuer" in error.verify_message or "self" in error.verify_message:
-            remedy = "add the intermediate certificates to that file, or set ca_file to the private CA's certificate"
+            remedy = "add the intermediate certificates to that file, or set ca_file for a private CA"
         return f"clients would reject {certificate} for {host} ({error.verify_message.rstrip('.')}): {remedy}"
     return None
 

@@ -275,7 +275,7 @@ def _load_hub() -> tuple[Settings, Path]:
 def _target_config() -> Path:
     config = settings_file()
     if config is None and os.geteuid() != 0:
-        message = f"only root can write {DEFAULT_FILE}: run as root, or use one folder for everything with --config DIR/hub.toml"
+        message = f"only root can write {DEFAULT_FILE}: run as root, or pass --config DIR/hub.toml"
         raise bad_input(message, "not_root")
     return config or DEFAULT_FILE
 

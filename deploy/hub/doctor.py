@@ -274,7 +274,7 @@ def _check_running_hub(settings: Settings) -> Checks:
         yield failed(
             "ports",
             f"ports in use: {', '.join(map(str, in_use.values()))}; not running: {missing}: see the "
-            "hub's log if it was started; otherwise stop the program that uses them, or choose other ports in hub.toml",
+            "hub's log if it was started; otherwise free these ports, or change them in hub.toml",
         )
     else:
         yield from _check_through_proxy(settings)

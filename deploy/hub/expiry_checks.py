@@ -44,7 +44,7 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
 
 
 def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
-    """Return a warning if long-lived API tokens expire within 30 days. Coordinator tokens renew themselves."""
+    """Return a warning if long-lived API tokens expire within 30 days. Coordinator tokens are exempt."""
     query = select(TokenRecord.id).where(
         TokenRecord.role != "coordinator",
         TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_WINDOW_S,
@@ -101,4 +101,4 @@ def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> 
     planned = sum(task.terms.rounds - task.rounds_played for task in tasks if not task.is_over)
     if rounds >= max(_MIN_ROUNDS, planned):
         return None
-    return f"the relayer has gas for {rounds} rounds; rounds stop when it runs out: fund {relayer}"
+    return f"the relayer has gas for {rounds} rounds; rounds stop when it runs out: pay {relayer}"

@@ -136,7 +136,7 @@ def read_schema_revision(settings: Settings) -> str | None:
 
 
 def migrate_database(settings: Settings) -> str:
-    """Migrate the database to this version's schema, record that in the audit log, and return the revision."""
+    """Migrate the database to this version's schema, add an audit entry, and return the revision."""
     entry = build_local_context("migrate").entry("done", SystemClock().now_unix_s())
     with acting_as(find_service_user(settings)):
         return migrate(settings.database_url, entry)

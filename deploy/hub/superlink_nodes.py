@@ -24,12 +24,12 @@ class SuperLinkNodes(BaseModel):
     online: frozenset[str] | None
 
     def is_online(self, node: str) -> bool:
-        """Return whether the node was seen within the last minute; always True without node authentication."""
+        """Return whether the node was seen in the last minute; always True without node authentication."""
         return self.online is None or node in self.online
 
 
 def fetch_superlink_nodes(home: Path) -> SuperLinkNodes | None:
-    """Fetch the node list from the SuperLink configured in the Flower folder ``home``; None on any failure."""
+    """Fetch the node list from the SuperLink configured in the Flower folder ``home``; None on failure."""
     try:
         link = tomllib.loads((home / "config.toml").read_text())["superlink"][CONNECTION]
         root = link.get("root-certificates")

@@ -18,7 +18,7 @@ _CAPABILITIES = {
 
 
 def unit_folder(config: Path) -> Path:
-    """Return systemd's unit folder if ``config`` is the default file, otherwise a folder next to ``config``."""
+    """Return systemd's unit folder if ``config`` is the default file, otherwise one next to ``config``."""
     return SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
 
 

@@ -333,7 +333,7 @@ def withdraw(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Exclude records from all future training and voting, and list the rounds that used them. Irreversible."""
+    """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
     from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy import consent

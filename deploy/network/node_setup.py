@@ -270,7 +270,8 @@ def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
         provision.create_ca(ca_folder, network, host, port)
     if (existing := provision.read_server_address(ca_folder)) != (host, port):
         raise MachineCommandError(
-            f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: give that host and port, or remove {ca_folder.parent}"
+            f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: "
+            f"give that host and port, or remove {ca_folder.parent}"
         )
     for name, kit in ((host, SERVER_KIT), (provision.admin_name(network), ADMIN_KIT)):
         (folder / kit).mkdir(mode=0o700, exist_ok=True)

@@ -75,7 +75,7 @@ def anchor_all(hub: HubFolder, worker: Worker) -> int:
 
 
 def last_anchored(hub: HubFolder) -> int:
-    epochs = restore.chain.anchored_epochs(hub.settings, ())
+    epochs = restore.chain.read_anchored_epochs(hub.settings, ())
     return epochs[-1].last if epochs else 0
 
 
@@ -166,11 +166,11 @@ def test_what_is_damaged_is_named_and_an_upgrade_saves_first(anvil: Anvil, tmp_p
     (stored,) = hub.settings.artifact_folder.glob(f"*/{DIGEST[2:]}")
     stored.write_bytes(b"rotten")
     assert DIGEST in hub.refused(1, "hub", "backup", "--out", backup)
-    assert "exists already" in hub.refused(2, "hub", "backup", "--out", backup)
-    assert "apart" in hub.refused(
+    assert "exists" in hub.refused(2, "hub", "backup", "--out", backup)
+    assert "--keys-out" in hub.refused(
         2, "hub", "backup", "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
     )
     with (backup / "database.sqlite3").open("ab") as file:
         file.write(b"\0")
     assert "damaged" in hub.refused(2, "hub", "restore", backup, "--replace")
-    assert "no backup" in hub.refused(2, "hub", "restore", tmp_path, "--replace")
+    assert "not a backup" in hub.refused(2, "hub", "restore", tmp_path, "--replace")

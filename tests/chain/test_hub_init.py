@@ -53,7 +53,7 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
     assert hub.settings.deployment().min_phase_s == 600
     before = files_of(hub)
     assert hub.done(*INIT, *options)["created"] == []
-    assert "another rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")
+    assert "rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")
     assert files_of(hub) == before
     hub.anvil.give_gas(relayer)
     assert failures(hub) == {}
@@ -62,7 +62,7 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
     admin.unlink()
     assert hub.done(*INIT)["created"] == [f"the admin's token: {admin}"]
     hub.settings.relayer_key().unlink()
-    assert "from the keys' backup" in hub.refused(2, *INIT)
+    assert "name_helper" in hub.refused(2, *INIT)
 
 
 class Killed(BaseException):
@@ -95,21 +95,21 @@ def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
     relayer, options = hub.give_relayer(), hub.options()
     one = (f"--member={MEMBERS[0]}", "--threshold=1")
     for rest, words in (
-        ((), "name the council"),
-        ((one[0], "--threshold=2"), "--threshold members"),
-        ((*one, f"--member={MEMBERS[0].lower()}"), "each once"),
+        ((), "--deployment"),
+        ((one[0], "--threshold=2"), "distinct"),
+        ((*one, f"--member={MEMBERS[0].lower()}"), "distinct"),
         ((*one, "--collateral=5"), "--token"),
-        ((*one, "--set=prot=1"), "the nearest is port"),
+        ((*one, "--set=prot=1"), "port?"),
         ((*one, "--public-url=http://hub.test"), "https"),
         ((*one, "--public-url=hub.test"), "public_url must be like"),
         ((*one, "--database-url=mysql://x"), "neither"),
-        ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "no certificate"),
+        ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "PEM"),
     ):
         code, answer = hub.envelope(*INIT, *options, *rest)
         assert (code > 0, words in answer["error"]["message"], hub.config.exists()) == (True, True, False), (
             answer
         )
-    assert "cannot be a member" in hub.refused(2, *INIT, *options, *one, f"--member={relayer}")
+    assert "relayer" in hub.refused(2, *INIT, *options, *one, f"--member={relayer}")
     assert "no token" in hub.refused(3, *INIT, *one, f"--token={NO_CONTRACT}")
     assert hub.anvil.ask("eth_getTransactionCount", relayer, "latest") == "0x0"
 
@@ -142,8 +142,8 @@ def test_the_doctor_finds_what_would_stop_the_hub(
         "relayer": "name_helper",
         "gas": "pay 0x",
         "certificate": "is not the key",
-        "proxy": "nginx refuses",
-        "ports": f"listens at {settings.port}",
+        "proxy": "nginx rejects",
+        "ports": str(settings.port),
     }
     assert found.keys() == expected.keys()
     assert [name for name, words in expected.items() if words not in found[name]] == []

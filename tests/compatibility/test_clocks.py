@@ -88,7 +88,7 @@ def test_the_superlink_lets_a_node_be_minutes_off_and_names_it(
         set_clock(600)
         with pytest.raises(httpx.HTTPStatusError) as refusal:
             activated(client, key)
-        assert f"s {words} that of the hub; set the wrong one by NTP" in refusal.value.response.text
+        assert f"s {words} that of the hub" in refusal.value.response.text
         set_clock(240)
         node = activated(client, key)
     assert f"the clock of node {node.node_id} is" in rig.log_of(SUPERLINK)

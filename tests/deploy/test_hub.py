@@ -57,8 +57,8 @@ def parts(whole: Consortium) -> dict[int, str]:
 
 def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) -> None:
     assert sum(len(commands_in(whole.page[step])) for step in ("install", "init", "doctor", "start")) == 4
-    assert "https://hub.example.org answers" in findings(whole)["address"]
-    assert "all was there" in whole.hub.run(whole.page["init"])
+    assert "https://hub.example.org" in findings(whole)["address"]
+    assert "Nothing to create" in whole.hub.run(whole.page["init"])
     assert not list(whole.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
     for name in VENDOR_FILES:
         assert whole.ask("GET", f"/static/vendor/{name}").is_success, name
@@ -154,7 +154,7 @@ def test_in_the_foreground_each_part_comes_back_and_none_is_left(whole: Consorti
         f"exec > /var/log/collegium-hub.log 2>&1\n{whole.page['start without systemd']}"
     )
     whole.wait_until_ready()
-    assert "does the hub run already" in whole.hub.attempt("collegium hub start")[1]
+    assert "already running" in whole.hub.attempt("collegium hub start")[1]
     ends = (" serve", "collegium worker", "-m tier_global.superlink --port", "nginx: master")
     before = [pid for pid, line in parts(whole).items() if any(end in line for end in ends)]
     assert len(before) == len(ends)

@@ -77,7 +77,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
 
     said = shell.run(PAGE["node"])
     settle_bridges(shell)
-    (authority,) = re.findall(rf"authority's fingerprint:\s+(\S*{_FINGERPRINT})", said)
+    (authority,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", said)
     hub.carry_out(hub.answer(f"enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
@@ -106,8 +106,8 @@ def test_only_the_hospitals_image_has_torch(images: Shell) -> None:
 def test_the_doctor_finds_the_hub_well(hub: Hub, at_hub: Shell) -> None:
     said = at_hub.run(PAGE["hub doctor"])
     assert set(re.findall(r"^note +(\w+)", said, re.MULTILINE)) <= {"users", "address"}, said
-    assert "strangers reach no Flower" in said
-    assert "confined by Landlock" in said
+    assert "ok     hub:" in said
+    assert "ok     sandbox:" in said
     for name in VENDOR_FILES:
         assert hub.ask("GET", f"/static/vendor/{name}").is_success, name
 

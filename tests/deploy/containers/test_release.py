@@ -72,7 +72,7 @@ def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
     init = "collegium hub init --config hub.toml --public-url https://localhost:8443 --rpc-url http://127.0.0.1:1"
     shell = shell_of("hub", tmp_path)
     said = shell.attempt(f"{init} --member 0x{'12' * 20} --threshold 1")[1]
-    assert "made the admin's token" in said, said
+    assert "created the admin's token" in said, said
     said = shell.attempt("collegium hub doctor --config hub.toml")[1]
     assert all(f"ok     {name}" in said for name in ("settings", "database", "artifacts")), said
     assert "dashboard" not in said
@@ -83,7 +83,8 @@ def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     assert shell.run("collegium node bundle") == Shell(ROOT).run(".venv/bin/collegium node bundle")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
-        "python -c 'import tier_local.cli.jobs, tier_local.job.controller, tier_local.nvflare_patches.job_process'"
+        "python -c 'import tier_local.cli.jobs, tier_local.job.controller, "
+        "tier_local.nvflare_patches.job_process'"
     )
 
 

@@ -153,7 +153,7 @@ def test_what_cannot_be_opened_up_is_said(machine: Machine) -> None:
     ended = machine.run(Sandbox(read=(missing,)), "true")
     assert (ended.returncode, ended.stderr) == (
         1,
-        f"cannot be confined: {missing}: No such file or directory\n",
+        f"cannot enter the sandbox: {missing}: No such file or directory\n",
     )
 
 

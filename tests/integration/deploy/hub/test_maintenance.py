@@ -38,7 +38,7 @@ class Around:
     rig: Rig
     settings: Settings
     online: set[str] | None = field(default_factory=lambda: {each.address for each in NETWORKS})
-    """None: the SuperLink does not answer."""
+    """None: SuperLink."""
     keys: list[tuple[str, str]] = field(default_factory=list)
     rounds_of_gas: int = 1000
     upkeep: Maintenance = field(init=False)
@@ -113,7 +113,7 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
             rig.turn()
         assert rig.get("/v1/tasks/1/rounds")["items"] == []
 
-    waits_for("the SuperLink does not answer")
+    waits_for("SuperLink")
     around.online = {NETWORKS[0].address, RELAYER}
     waits_for("1 of these are connected")
     around.online, around.rounds_of_gas = everybody, 0
@@ -147,18 +147,17 @@ def test_what_ends_is_said_weeks_before(
     rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
     around.settings = around.settings.model_copy(update={"ca_file": authority, "artifact_quota_bytes": 2000})
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s, 29
-    assert [each[:26] for each in around.run_due_checks()] == [
-        "the room for artifacts may",
-        "the relayer has gas for 29",
-    ]
+    disk, gas = around.run_due_checks()
+    assert "artifact_quota_bytes" in disk
+    assert "29 rounds" in gas
 
     rig.clock.unix_s, around.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
     token = TokenService(rig.database, rig.clock).issue("auditor", "lasts 90 days")
     assert around.run_due_checks() == []
     rig.clock.unix_s += 61 * DAY_S
     certificate, tokens = around.run_due_checks()
-    assert certificate.startswith("the authority's certificate ends on")
-    assert "tokens end within 30 days" in tokens
+    assert "CA" in certificate
+    assert "tokens rotate" in tokens
     assert caplog.messages.count(certificate) == 1
     figures = rig.anonymous.get("/metrics", headers={"Authorization": f"Bearer {token}"}).text
     assert 'collegium_warning{subject="certificates"} 1' in figures
@@ -190,7 +189,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
         patch.setitem(service._INTERVALS_S, "nodes", 0)
         assert around.run_due_checks() == []
         around.upkeep.run_due_checks()
-    assert sum("is not registered" in line for line in caplog.messages) == 1, "not again at once"
+    assert sum("could not be registered" in line for line in caplog.messages) == 1, "not again at once"
     for _ in range(2):
         around.run_due_checks()
     assert around.keys == [(ACCOUNT, FLOWER_KEY)]

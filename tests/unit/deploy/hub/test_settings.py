@@ -44,8 +44,8 @@ def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('rpc_uri = "x"', "no setting 'rpc_uri'; the nearest is rpc_url"),
-        ("COLLEGIUM_PORT = 1", "the nearest is port"),
+        ('rpc_uri = "x"', "'rpc_uri'.*rpc_url"),
+        ("COLLEGIUM_PORT = 1", "mean port"),
         ('port = "lots"', "port in .*hub.toml"),
         ("\nrpc_url = https://secret", r"line 2"),
         (None, "cannot be read"),

@@ -53,6 +53,6 @@ def test_no_result_runs_code_at_root(tmp_path: Path) -> None:
         def __reduce__(self) -> tuple[Any, ...]:
             return os.mkdir, (tmp_path / "ran",)
 
-    with pytest.raises(MachineCommandError, match="broke off"):
+    with pytest.raises(MachineCommandError, match="unexpectedly"):
         run_as_owner(tmp_path, object, Hostile)
     assert not (tmp_path / "ran").exists()

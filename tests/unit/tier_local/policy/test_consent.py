@@ -71,7 +71,7 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
 def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital) -> None:
     file = hospital.folder / "withdrawn.jsonl"
     file.write_text(json.dumps({"label": "B", "text": " a  broken arm"}))
-    assert "1 went into no round" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
+    assert "1 were not used" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
     assert admitted(hospital).drop_withdrawn(RECORDS) == RECORDS
     withdraw(hospital, "--records", str(file))
     assert admitted(hospital).drop_withdrawn(RECORDS) == [RECORDS[0], RECORDS[2]]

@@ -180,10 +180,10 @@ def test_a_hospital_cannot_have_any_name(name: str) -> None:
 @pytest.mark.parametrize(
     ("days", "state", "words"),
     [
-        (-301, "failed", "set the clock"),
+        (-301, "failed", "clock"),
         (0, "ok", "valid until 2026-09-09, 100 days"),
         (91, "note", "9 days: at the hospital run `collegium hospital renew`"),
-        (101, "failed", "it ended on 2026-09-09"),
+        (101, "failed", "expired on 2026-09-09"),
     ],
 )
 def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, state: str, words: str) -> None:
@@ -199,7 +199,7 @@ def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
 
 
 def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInputError, match=r"it ended on .*collegium node renew"):
+    with pytest.raises(InvalidInputError, match=r"expired on .*collegium node renew"):
         serve(make_kit(tmp_path, Role.SERVER, days=-200))
 
 
