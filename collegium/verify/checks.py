@@ -1,25 +1,28 @@
 """Verifies a task. ``verify_task`` is the function to call; ``verify_facts`` computes, without a chain."""
 
 from collections.abc import Sequence
+from pathlib import Path
 
-from collegium.verify.artifact_source import ArtifactSource
+from collegium.verify.artifact_source import ArtifactSource, open_source
 from collegium.verify.cache import Cache
 from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.facts import TaskFacts
 from collegium.verify.replay import Replay
-from collegium.verify.signers import PinnedSigners
+from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Verdict, WrongFact
 from contracts.protocol.deployment import Deployment
 
 
 def verify_task(
-    rpc_urls: Sequence[str],
-    source: ArtifactSource,
-    deployment: Deployment,
+    rpc_urls: str | Sequence[str],
+    artifacts: str | Path | ArtifactSource,
+    deployment: str | Path | Deployment,
     task: int,
-    signers: PinnedSigners | None = None,
+    signers: str | Path | PinnedSigners | None = None,
     list_facts: bool = False,
+    *,
+    token: str | None = None,
 ) -> Verdict:
     """Recompute everything about a task that follows from public data.
 
@@ -29,8 +32,14 @@ def verify_task(
     Raises:
         ChainError, VerificationError: an endpoint or the artifact source failed, or there is no such task.
     """
-    compare = Comparison(list_facts=list_facts)
-    return verify_at(CrossCheckedChain(rpc_urls, deployment), source, task, signers, compare, Cache())
+    if isinstance(artifacts, str | Path):
+        artifacts = open_source(str(artifacts), token=token)
+    if isinstance(deployment, str | Path):
+        deployment = Deployment.parse(Path(deployment).read_bytes())
+    if isinstance(signers, str | Path):
+        signers = parse_signers(Path(signers).read_text("utf-8"))
+    chain = CrossCheckedChain([rpc_urls] if isinstance(rpc_urls, str) else rpc_urls, deployment)
+    return verify_at(chain, artifacts, task, signers, Comparison(list_facts=list_facts), Cache())
 
 
 def verify_at(
