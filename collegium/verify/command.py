@@ -14,7 +14,7 @@ import typer
 from collegium.chain.key_file import ChainKeyError
 from collegium.cli.exit_codes import ExitCode
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
-from collegium.verify.rendering import say_no_verdict
+from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError
 
 TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the chain.")]
@@ -48,7 +48,7 @@ class NoVerdictOnError:
         if error is None or isinstance(error, (typer.Exit, SystemExit)):
             return False
         if isinstance(error, VerificationTimeoutError):
-            say_no_verdict(str(error), self._as_json, "timed_out")
+            print_no_verdict(str(error), self._as_json, "timed_out")
             raise typer.Exit(ExitCode.TIMED_OUT) from error
         if isinstance(error, (*NO_VERDICT_ERRORS, ProtocolError, ChainKeyError, OSError)):
             text = str(error)
@@ -57,7 +57,7 @@ class NoVerdictOnError:
         else:
             traceback.print_exception(error, file=sys.stderr)
             text = f"the verifier failed: {error!r}"
-        say_no_verdict(text, self._as_json, "no_verdict")
+        print_no_verdict(text, self._as_json, "no_verdict")
         raise typer.Exit(ExitCode.NO_VERDICT) from error
 
 

@@ -5,7 +5,7 @@ from enum import Enum
 
 from pydantic import BaseModel
 
-from collegium.verify.verdict import Suspect, WrongFact, fact_name
+from collegium.verify.verdict import Suspect, WrongFact, format_fact
 from contracts.sanitize import sanitize_line
 
 _MAX_CHARACTERS = 12_000
@@ -52,7 +52,7 @@ class Comparison:
                 fact, expected=expected, found=found, round_number=round_number, node=node, suspect=suspect
             )
         if self._list_facts:
-            self.facts.append(f"{fact_name(fact, round_number, node)} is {_text(found)}")
+            self.facts.append(f"{format_fact(fact, round_number, node)} is {_text(found)}")
 
     def assert_fields_equal(
         self, fact: str, expected: object, found: object, round_number: int | None = None
@@ -68,9 +68,9 @@ class Comparison:
         else:
             self.assert_equal(fact, expected=expected, found=found, round_number=round_number)
 
-    def require(self, sentence: str, holds: bool, round_number: int | None = None) -> None:
+    def require(self, condition: str, holds: bool, round_number: int | None = None) -> None:
         """As ``same``, for a condition without which the contracts refuse a call."""
-        self.assert_equal(f"whether {sentence}", expected=True, found=holds, round_number=round_number)
+        self.assert_equal(f"whether {condition}", expected=True, found=holds, round_number=round_number)
 
     def note_unchecked(self, reason: str) -> None:
         """Count a fact that could not be compared, and say why."""

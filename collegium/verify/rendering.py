@@ -19,11 +19,11 @@ def print_verdict(verdict: Verdict, as_json: bool) -> None:
     if as_json:
         print_json(_envelope(verdict))
     else:
-        say(Console(), heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
+        print_line(Console(), format_heading(verdict.task, verdict.block, verdict.block_time_unix_s), "bold")
         for fact in verdict.facts:
             typer.echo(sanitize_line(f"agrees: {fact}"))
         Console().print(_table(verdict))
-    _say_result(verdict, Console(stderr=as_json))
+    _print_result(verdict, Console(stderr=as_json))
 
 
 def _envelope(verdict: Verdict) -> dict[str, object]:
@@ -54,7 +54,7 @@ def _table(verdict: Verdict) -> Table:
     return table
 
 
-def heading(task: int, block: int, block_time_unix_s: int) -> str:
+def format_heading(task: int, block: int, block_time_unix_s: int) -> str:
     """Which block was read, and how old it is."""
     sealed = datetime.fromtimestamp(block_time_unix_s, UTC)
     age = datetime.now(UTC) - sealed
@@ -66,39 +66,41 @@ def heading(task: int, block: int, block_time_unix_s: int) -> str:
     return f"Task {task} at block {block} of {sealed:%Y-%m-%d %H:%M:%S} UTC, {when}"
 
 
-def _say_result(verdict: Verdict, console: Console) -> None:
+def _print_result(verdict: Verdict, console: Console) -> None:
     numbered = enumerate(verdict.rounds, start=1)
     models = {number: view.aggregate_digest for number, view in numbered if view.phase is Phase.FINAL}
     if models:
-        say(console, "the model after each final round, by its file's SHA-256:", "default")
+        print_line(console, "the model after each final round, by its file's SHA-256:", "default")
     for number, digest in models.items():
-        say(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
+        print_line(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
     for note in verdict.notes:
-        say(console, f"not checked: {note}", "yellow")
-    say(console, f"signed: {verdict.actions} orders, {verdict.signatures} messages", "default")
+        print_line(console, f"not checked: {note}", "yellow")
+    print_line(console, f"signed: {verdict.actions} orders, {verdict.signatures} messages", "default")
     if log := verdict.audit_log:
-        say(console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default")
-        say(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")
+        print_line(
+            console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default"
+        )
+        print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
-    say(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
+    print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
     agree = f"{verdict.facts_compared} facts agree{unchecked}"
     if verdict.wrong is None and verdict.condition:
-        say(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
+        print_line(console, f"ok ONLY IF {verdict.condition}: {agree}", "yellow")
     elif verdict.wrong is None:
-        say(console, f"ok: {agree}", "green")
+        print_line(console, f"ok: {agree}", "green")
     else:
-        say(console, f"WRONG: {verdict.wrong.message}", "bold red")
-        say(console, f"suspect {verdict.wrong.suspect.advice}", "default")
+        print_line(console, f"WRONG: {verdict.wrong.message}", "bold red")
+        print_line(console, f"suspect {verdict.wrong.suspect.advice}", "default")
 
 
-def say_no_verdict(reason: str, as_json: bool, code: str) -> None:
+def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
     """Print why there is no verdict."""
     if as_json:
         print_json({"ok": False, "error": {"code": code, "message": reason}})
-    say(Console(stderr=True), f"no verdict: {reason}", "red")
+    print_line(Console(stderr=True), f"no verdict: {reason}", "red")
 
 
-def say(console: Console, sentence: str, style: str) -> None:
+def print_line(console: Console, message: str, style: str) -> None:
     """Print one line. A hostile endpoint or file may have a word in it, and could clear the screen."""
-    console.print(sanitize_line(sentence), style=style, markup=False, highlight=False, soft_wrap=True)
+    console.print(sanitize_line(message), style=style, markup=False, highlight=False, soft_wrap=True)

@@ -12,7 +12,7 @@ from pydantic.alias_generators import to_snake
 from collegium.verify.comparison import Comparison
 from collegium.verify.facts import SignedEvent, TaskFacts
 from collegium.verify.signers import PinnedSigners
-from collegium.verify.verdict import Suspect, fact_name
+from collegium.verify.verdict import Suspect, format_fact
 from contracts.errors import InvalidMessageError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.events import (
@@ -113,8 +113,8 @@ class SignatureChecks:
         if not self.check_message(event, event.node) and not self.pinned.nodes:
             self._unproven_keys.add(event.node)
 
-    def check_message(self, event: SignedEvent, signer: str, **more: str) -> bool:
-        """Whether the message behind an event is proven; ``more`` are its fields that the event lacks.
+    def check_message(self, event: SignedEvent, signer: str, **extra_fields: str) -> bool:
+        """Whether the message behind an event is proven; ``extra_fields`` are its fields that the event lacks.
 
         What rests on a wallet counts as not checked, or one node could make every verdict wrong.
 
@@ -127,7 +127,7 @@ class SignatureChecks:
         if isinstance(event, SignerRotated | GroupEvent | Approved | Revoked):
             # Or an old rotation could bring a stolen key back.
             assert_equal(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
-        message = kind.model_construct(**vars(event) | more)
+        message = kind.model_construct(**vars(event) | extra_fields)
         digest = message.digest(Domain(deployment.chain_id, deployment.addresses[contract]))
         is_signed = _recovered(digest, event.signature) in self._signing_keys(signer)
         fact = f"the signature of the {name}"
@@ -142,7 +142,7 @@ class SignatureChecks:
             assert_equal(fact, expected=expected, found=f"by {signer}", suspect=Suspect.SIGNERS)
         if not is_signed or (node in self._unproven_keys and not by_account):
             how = "was named by" if is_signed else "is"
-            self._compare.note_unchecked(f"{fact_name(fact, number, node)}: {signer} {how} {_WALLET}")
+            self._compare.note_unchecked(f"{format_fact(fact, number, node)}: {signer} {how} {_WALLET}")
             return False
         assert_equal(fact, expected=expected, found=expected)
         self._compare.signatures += 1

@@ -61,10 +61,12 @@ class WrongFact(_Part):
     @property
     def message(self) -> str:
         """The fact in one sentence."""
-        return f"{fact_name(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
+        return (
+            f"{format_fact(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
+        )
 
 
-def fact_name(fact: str, round_number: int | None, node: str | None) -> str:
+def format_fact(fact: str, round_number: int | None, node: str | None) -> str:
     """A fact with its round and its node, where it has them."""
     where = f"round {round_number}: " if round_number is not None else ""
     whose = f" of {node}" if node is not None else ""

@@ -22,7 +22,7 @@ from collegium.verify.command import (
 from collegium.verify.comparison import Comparison, MismatchError
 from collegium.verify.endpoints import CrossCheckedChain
 from collegium.verify.errors import InvalidInputError, VerificationError
-from collegium.verify.rendering import heading, say
+from collegium.verify.rendering import format_heading, print_line
 from collegium.verify.signed_verdict import SignedVerdict
 from collegium.verify.verdict import Checkpoint
 from contracts.protocol.deployment import Deployment
@@ -66,16 +66,18 @@ def verdicts(
             if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
                 reported = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
                 shown = f"the endpoint shows {closed[verdict.round].model_digest}"
-                say(Console(), f"WRONG: {verdict.validator} signed that {reported}; {shown}", "bold red")
+                print_line(
+                    Console(), f"WRONG: {verdict.validator} signed that {reported}; {shown}", "bold red"
+                )
                 raise typer.Exit(ExitCode.WRONG_FACT)
             if verdict.round == target.round:
                 agreeing.add(verdict.validator)
         for account in sorted(trusted):
-            say(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}", "default")
+            print_line(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}", "default")
         count = f"{len(agreeing)} of {len(trusted)} validators signed round {target.round}"
         if len(agreeing) < (at_least or len(trusted)):
             raise VerificationError(f"{count}; needed: {at_least or len(trusted)}")
-        say(Console(), f"ok: {count} with model {target.model_digest}", "green")
+        print_line(Console(), f"ok: {count} with model {target.model_digest}", "green")
 
 
 def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> dict[int, Checkpoint]:
@@ -84,7 +86,7 @@ def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> 
         facts = endpoints.read_task(task, Comparison())
     except MismatchError as found:
         raise ChainError(found.wrong.message) from found
-    say(Console(), heading(task, facts.block, endpoints.block_time_unix_s), "bold")
+    print_line(Console(), format_heading(task, facts.block, endpoints.block_time_unix_s), "bold")
     last = last or facts.view.rounds_closed or 1
     closed = {each.round: each for each in facts.checkpoints if 1 <= each.round <= last}
     if len(closed) != last:
@@ -125,6 +127,6 @@ def _iter_trusted_verdicts(
                     f"{file} says {verdict.result} of another block than the endpoint shows"
                 )
         except InvalidInputError as error:
-            say(Console(), f"not counted: {error}", "yellow")
+            print_line(Console(), f"not counted: {error}", "yellow")
         else:
             yield verdict
