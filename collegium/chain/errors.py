@@ -2,7 +2,16 @@
 
 
 class ChainError(Exception):
-    """A chain request failed or returned unusable data. Retrying may help."""
+    """A chain request failed or returned unusable data. Retrying may help.
+
+    Example:
+        ```python
+        try:
+            verdict = verify_task(rpc_url, "artifacts/", "deployment.json", task=1)
+        except ChainError as error:
+            print("try another RPC endpoint:", error)
+        ```
+    """
 
 
 class RpcUnavailableError(ChainError):

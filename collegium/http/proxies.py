@@ -28,7 +28,7 @@ def find_proxy(scheme: str, host: str, port: int) -> tuple[str, str] | None:
 
 
 def find_outbound_port(url: str) -> int | None:
-    """Return the TCP port that a request to ``url`` connects to: the proxy's or the server's. None if invalid."""
+    """Return the TCP port that a request to ``url`` connects to, the proxy's or the server's, or None."""
     server = urlsplit(url)
     port = server.port or PORTS.get(server.scheme)
     if port is None or (proxy := find_proxy(server.scheme, server.hostname or "", port)) is None:

@@ -1,8 +1,10 @@
-"""The validator's tool: an RPC endpoint and an artifact source in, a verdict out.
+"""The independent verifier: recomputes a task from an RPC endpoint and an artifact source.
 
-It trusts neither the orchestrator nor its database. It reads what the council ordered and what nodes said
-from the chain, and their adapters from the artifact source. It checks who signed it, recomputes everything
-that follows from it, and compares. ``replay`` is the place to begin reading.
+It trusts neither the hub nor its database. It reads the council's governance actions and the nodes' messages
+from the chain, and the adapters from the artifact source. It checks all signatures, recomputes every result,
+and compares. Each compared value is called a *fact*. Start reading at ``replay``.
+
+The verifier decodes the chain's data itself and does not need web3.
 """
 
 from collegium.verify.checks import verify_task

@@ -1,7 +1,7 @@
-"""Checks of artifacts: the task spec, proposed adapters, reports, parents, and the aggregate they make.
+"""Checks a task's artifacts: spec, proposed adapters, reports and parents. Recomputes the aggregates.
 
-What the cache knows is not read, unless a new aggregate needs it. Adapters are looked at where they are
-mapped.
+Artifacts that the cache has already verified are read again only if a new aggregate needs them. Adapters are
+memory-mapped, not copied.
 """
 
 from collections.abc import Sequence
@@ -20,11 +20,11 @@ from contracts.task.parent import Parent, next_parent, read_parent
 
 _MAX_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
-"""How much larger than allowed an artifact may be for its digest still to be checked."""
+"""How far an artifact may exceed its size limit and still be hashed."""
 
 
 class AcceptedAdapter(NamedTuple):
-    """An adapter that goes into the aggregate."""
+    """An adapter that goes into the aggregate, with its proposer and aggregation weight."""
 
     node: str
     digest: str
@@ -32,16 +32,21 @@ class AcceptedAdapter(NamedTuple):
 
 
 class ArtifactChecks:
-    """Reads artifacts of one task and compares them with their digests and the task's manifest."""
+    """Checks one task's artifacts against their digests and the task's manifest.
+
+    Args:
+        source: Where the artifacts are read from.
+        compare: Collects the compared facts.
+        spec_digest: The digest of the task spec, which is read at once.
+        cache: The results of earlier runs, if any.
+
+    Raises:
+        MismatchError: The spec is missing, has another digest, or is invalid.
+    """
 
     def __init__(
         self, source: ArtifactSource, compare: Comparison, spec_digest: str, cache: Cache | None = None
     ) -> None:
-        """Read the task spec.
-
-        Raises:
-            Disagreement: it is missing, has another digest, or is no task spec.
-        """
         self._source = source
         self._compare = compare
         self._cache = cache or Cache()
@@ -62,7 +67,7 @@ class ArtifactChecks:
         """Check the adapter that the first round starts from.
 
         Raises:
-            Disagreement: the chain and the spec name different ones, or the artifact is wrong.
+            MismatchError: The chain and the spec name different adapters, or the artifact is invalid.
         """
         self._compare.assert_equal(
             "the initial adapter digest", expected=self.spec.initial_adapter_digest, found=digest
@@ -72,11 +77,17 @@ class ArtifactChecks:
     def check_proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
         """Check a proposed adapter.
 
-        A refused adapter may be missing or break the manifest: that may be why it was refused. What is
-        stored under its digest must have that digest all the same.
+        A rejected adapter may be missing or violate the manifest, since that may be why it was rejected. If
+        it is stored, it must still match its digest.
+
+        Args:
+            round_number: The round of the proposal.
+            node: The proposer's address.
+            digest: The adapter's digest on chain.
+            accepted: Whether the voters accepted it.
 
         Raises:
-            Disagreement: stored bytes have another digest, or an accepted adapter is not usable.
+            MismatchError: The stored bytes have another digest, or an accepted adapter is unusable.
         """
         if not accepted:
             max_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
@@ -86,20 +97,30 @@ class ArtifactChecks:
             self._cache.put(inputs, digest)
 
     def check_report(self, round_number: int, node: str, digest: str) -> None:
-        """Check a proposal's report, if it is there; a network may keep it to itself.
+        """Check a proposal's report if it is available. A network may keep its report private.
+
+        Args:
+            round_number: The round of the proposal.
+            node: The proposer's address.
+            digest: The report's digest on chain.
 
         Raises:
-            Disagreement: stored bytes have another digest.
+            MismatchError: The stored bytes have another digest.
         """
         self._check_optional("the report", digest, _MAX_REPORT_BYTES, round_number, node)
 
     def aggregate_digest(
         self, round_number: int, parent_digest: str, accepted: Sequence[AcceptedAdapter]
     ) -> str:
-        """The digest of what the task's rule and outer optimiser make of the accepted adapters.
+        """Recompute a round's aggregate with the task's rule and outer optimiser, and return its digest.
+
+        Args:
+            round_number: The round, for error messages.
+            parent_digest: The digest of the model that the round started from.
+            accepted: The adapters to aggregate.
 
         Raises:
-            Disagreement: an artifact is not usable, or the rule gives no usable aggregate.
+            MismatchError: An artifact is unusable, or the aggregate is not finite.
         """
         inputs = ("aggregate", self._spec_digest, parent_digest, accepted)
         if known := self._cache.get(inputs):
@@ -125,10 +146,10 @@ class ArtifactChecks:
         return aggregate
 
     def check_aggregate(self, round_number: int, digest: str) -> None:
-        """Check the stored aggregate: it is the next parent.
+        """Check a round's stored aggregate, which is the next round's parent.
 
         Raises:
-            Disagreement: it is missing, has another digest, or breaks the manifest.
+            MismatchError: It is missing, has another digest, or violates the manifest.
         """
         self._check_parent("the aggregate's artifact", digest, round_number)
 
@@ -164,7 +185,7 @@ class ArtifactChecks:
         try:
             parent = read_parent(self.spec, digest, data)
         except InvalidAdapterError as error:
-            # Of bytes with another digest nothing else matters.
+            # A wrong digest takes precedence: it points to the store, not to the nodes.
             self._check_digest(what, digest, data, round_number, None)
             raise build_mismatch(
                 what,

@@ -1,4 +1,4 @@
-"""Reads what was anchored of an audit log from an RPC endpoint."""
+"""Reads the on-chain anchors (Merkle roots) of the hub's audit log."""
 
 from collections.abc import Sequence
 
@@ -24,11 +24,16 @@ _ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)")
 def read_anchors(
     rpc_url: str, deployment: Deployment, senders: Sequence[str] = ()
 ) -> tuple[AnchoredEpoch, ...]:
-    """The epochs that ``senders`` anchored, else those of the registry's helper, the hub's relayer.
+    """Return the audit log epochs that trusted accounts anchored on chain.
+
+    Args:
+        rpc_url: The chain's JSON-RPC endpoint.
+        deployment: The contracts' addresses.
+        senders: The trusted accounts. By default the registry's helper, which is the hub's relayer.
 
     Raises:
-        ChainError: the endpoint failed, is another chain, gave an unusable answer, or what lies at the
-            deployment's address is not the contract.
+        ChainError: The endpoint failed, serves another chain or returned unusable data, or the deployment's
+            address does not hold the Anchors contract.
     """
     rpc = open_rpc(rpc_url, deployment)
     code = parse_bytes(rpc.request("eth_getCode", deployment.anchors, "latest"), "code")

@@ -1,7 +1,7 @@
-"""Where artifacts come from: a folder of files named by digest, or an orchestrator's address.
+"""Sources of artifacts: a folder of files named by digest, or a hub's URL.
 
-A source gives bytes as it finds them; whether they have the digest is for the checks to say. Large artifacts
-are mapped, not copied: memory stays flat however many a round has.
+A source returns bytes without checking their digest; the callers do that. Large artifacts are memory-mapped,
+so memory use does not grow with the number of adapters in a round.
 """
 
 import mmap
@@ -31,19 +31,19 @@ class ArtifactSource(Protocol):
     """Reads artifacts by digest."""
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """The artifact stored under ``digest``, or None if there is none.
+        """Return the artifact stored under ``digest``, or None if there is none.
 
-        At most one byte more than ``max_bytes`` is given, so that what is too large shows as such.
+        At most ``max_bytes + 1`` bytes are returned, so the caller can detect an oversized artifact.
 
         Raises:
-            ArtifactSourceError: the source cannot be read, or not in time.
+            ArtifactSourceError: The source cannot be read, or timed out.
         """
 
 
 class FolderSource:
-    """A folder laid out as FOLDER/<first two hex digits>/<64 hex digits>.
+    """Reads artifacts from ``FOLDER/<first two hex digits>/<64 hex digits>``.
 
-    Large files are mapped and must not shrink meanwhile: an artifact store never changes what it has stored.
+    Large files are memory-mapped and must not shrink meanwhile. An artifact store never modifies its files.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -52,7 +52,7 @@ class FolderSource:
         self._folder = folder
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """As ``ArtifactSource.read``."""
+        """Return an artifact or None; see ``ArtifactSource.read``."""
         name = digest.removeprefix("0x")
         what = f"artifact {digest} from the store in {self._folder}"
         try:
@@ -70,9 +70,12 @@ class FolderSource:
 
 
 class HttpSource:
-    """An orchestrator's ``GET /v1/artifacts/{digest}``, with a bearer token if it asks for one.
+    """Reads artifacts from a hub's ``GET /v1/artifacts/{digest}``.
 
-    ``timeout_s`` is for one whole artifact, however slowly it comes.
+    Args:
+        base_url: The hub's base URL.
+        token: An API token, if the hub requires one.
+        timeout_s: The deadline for downloading one whole artifact.
     """
 
     def __init__(self, base_url: str, *, token: str | None = None, timeout_s: float = 600.0) -> None:
@@ -85,7 +88,7 @@ class HttpSource:
             raise ArtifactSourceError(f"no artifacts can be read from there: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """As ``ArtifactSource.read``."""
+        """Return an artifact or None; see ``ArtifactSource.read``."""
         what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
         try:
@@ -124,10 +127,10 @@ def _naming_timeout(what: str) -> Iterator[None]:
 
 
 def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
-    """The source at ``location``: an http(s) address, or a folder.
+    """Open the artifact source at ``location``: an http(s) URL, which is sent ``token``, or a folder.
 
     Raises:
-        ArtifactSourceError: it is neither, or this process is root and another user controls the folder.
+        ArtifactSourceError: It is neither, or this process is root and another user controls the folder.
     """
     if location.startswith(("http://", "https://")):
         return HttpSource(location, token=token)
@@ -139,12 +142,12 @@ def open_source(location: str, *, token: str | None = None) -> ArtifactSource:
 
 
 def _open_nonblocking(path: str, flags: int) -> int:
-    """Opens a named pipe too without waiting for somebody to write into it."""
+    """Open without blocking, so that a named pipe cannot hang the verifier."""
     return os.open(path, flags | os.O_NONBLOCK)
 
 
 def read_or_map(file: IO[bytes], max_bytes: int) -> Buffer:
-    """A file's bytes, at most one more than ``max_bytes``; they stay when it is closed."""
+    """Read or memory-map at most ``max_bytes + 1`` bytes of a file. They stay valid after it is closed."""
     size_bytes = min(file.seek(0, os.SEEK_END), max_bytes + 1)
     if size_bytes >= MAPPED_FROM_BYTES:
         return memoryview(mmap.mmap(file.fileno(), size_bytes, access=mmap.ACCESS_READ))

@@ -1,7 +1,7 @@
-"""What has been computed from artifacts, so that they need not be fetched and aggregated again.
+"""A cache of results computed from artifacts, which saves downloading and aggregating them again.
 
-An entry is a digest, found by the digests of all that it was computed from. It says nothing about a chain:
-no reorganisation and no lie of an endpoint can make it false.
+Each entry is a digest, keyed by the digests of all its inputs. It contains nothing about a chain, so neither
+a reorganisation nor a lying endpoint can make it wrong.
 """
 
 import json
@@ -12,25 +12,29 @@ from pathlib import Path
 from contracts.digests import sha256_digest
 
 MAX_ENTRIES = 200_000
-"""27 MB; a round makes about fifty at most. What comes later is computed each time."""
+"""About 27 MB; a round adds at most about fifty entries. Later results are not cached."""
 _ENTRY = re.compile(r"(0x[0-9a-f]{64})=(0x[0-9a-f]{64});")
 
 
 class Cache:
-    """The entries in ``file``, or in memory only. Raises OSError where the file cannot be used."""
+    """An append-only cache of digests. Raises ``OSError`` if its file cannot be used.
+
+    Args:
+        file: Where entries are stored, or None to keep them in memory only.
+    """
 
     def __init__(self, file: Path | None = None) -> None:
         self._file = file
         text = file.read_text("ascii", errors="replace") if file and file.exists() else ""
-        # What a killed process left of an entry does not match.
+        # A partial entry that a killed process left behind does not match the pattern.
         self._entries: dict[str, str] = dict(_ENTRY.findall(text))
 
     def get(self, inputs: Sequence[object]) -> str | None:
-        """The digest that was computed from ``inputs``, if one was."""
+        """Return the digest computed from ``inputs``, or None if it is not cached."""
         return self._entries.get(_key(inputs))
 
     def put(self, inputs: Sequence[object], digest: str) -> None:
-        """Keep what was computed from ``inputs``."""
+        """Store the digest computed from ``inputs``."""
         key = _key(inputs)
         if key in self._entries or len(self._entries) >= MAX_ENTRIES:
             return

@@ -1,8 +1,8 @@
-"""Reads the facts of a task from an RPC endpoint, all at one block.
+"""Reads all on-chain data of a task from one RPC endpoint, at a single block.
 
-Nothing here judges: the answers are taken apart and typed, and the checks compare them. An answer that
-cannot be taken apart is ``ChainError``. How much is asked follows from the events, never from a number
-that the endpoint states, but for the height itself, which is bounded.
+This module only parses; the checks compare. A response that cannot be parsed raises ``ChainError``. The
+number of requests depends on the events, never on a count that the endpoint claims, except for the block
+height, which is capped.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -44,7 +44,7 @@ from contracts.protocol.views import (
 
 _MAX_RESPONSE_BYTES = 64 << 20
 _MAX_BLOCKS = 200_000_000
-"""Seventy years of blocks of twelve seconds: an endpoint that states a greater height is not followed."""
+"""Seventy years of 12-second blocks. An endpoint that claims a greater height is rejected."""
 _LAST_UNIX_S = 1 << 36
 """In the year 4147."""
 _MAX_TASKS = (1 << 64) - 1
@@ -53,16 +53,15 @@ _MAX_TOPICS = 4
 
 
 def open_rpc(rpc_url: str, deployment: Deployment) -> Rpc:
-    """An endpoint as a validator asks it."""
+    """Return an RPC client with the verifier's size limit and timeout."""
     return Rpc(EndpointPool([rpc_url], _MAX_RESPONSE_BYTES), deployment.chain_id, timeout_s=60.0)
 
 
 class ChainSource:
-    """One deployment behind one RPC endpoint, read at the block that is newest when this is made.
+    """One deployment as seen through one RPC endpoint, at the block that is the latest on creation.
 
     Raises:
-        ChainError: the endpoint does not answer, is another chain than the deployment's, or is too far
-            behind.
+        ChainError: The endpoint is unreachable, serves another chain, or has not reached the deployment.
     """
 
     def __init__(self, rpc_url: str, deployment: Deployment) -> None:
@@ -72,7 +71,7 @@ class ChainSource:
         if self.block - deployment.block > _MAX_BLOCKS:
             raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
         if self.block < deployment.block:
-            # Where the contracts are not yet there, they would be called wrong.
+            # Otherwise the contracts, which do not exist yet at that block, would be reported as wrong.
             raise ChainError(
                 f"the endpoint has block {self.block} at most, and the contracts are there from "
                 f"{deployment.block} on: it is still catching up"
@@ -80,26 +79,31 @@ class ChainSource:
         self._head = self._block(self.block)
 
     def rewind_to(self, block: int) -> None:
-        """Read at an earlier block, which other endpoints have too.
+        """Read at an earlier block from now on, such as one that all endpoints have.
 
         Raises:
-            ChainError: the endpoint does not serve it.
+            ChainError: The endpoint does not serve that block.
         """
         self.block = block
         self._head = self._block(block)
 
     @property
     def block_time_unix_s(self) -> int:
-        """When the block that is read was sealed."""
+        """The timestamp of the block that is being read."""
         return self._head.time_unix_s
 
     def codes(self, addresses: Iterable[str]) -> list[bytes]:
-        """The code at each address. Raises ChainError."""
+        """Return the contract code at each address. Raises ``ChainError``."""
         requests = [("eth_getCode", (address, hex(self.block))) for address in addresses]
         return [parse_bytes(result, "code") for result in self._rpc.batch(requests)]
 
     def views(self, kinds: Mapping[ViewCall, Any], address: str | None = None) -> dict[ViewCall, Any]:
-        """Each call's answer as its kind, from the deployment or ``address``. Raises ChainError."""
+        """Call view functions in a batch and return their decoded results. Raises ``ChainError``.
+
+        Args:
+            kinds: The result type of each call.
+            address: A contract address to call instead of the deployment's.
+        """
         addresses = self._deployment.addresses
         calls = (
             {
@@ -120,11 +124,11 @@ class ChainSource:
             raise ChainError(str(error)) from error
 
     def read_task(self, task: int) -> TaskFacts:
-        """All facts of a task.
+        """Read a task's events, views and blocks.
 
         Raises:
-            TaskUnknown: there is no such task.
-            ChainError: the endpoint failed or gave an unusable answer.
+            UnknownTaskError: There is no such task.
+            ChainError: The endpoint failed or returned unusable data.
         """
         view = self._task_view(task)
         logged = self._events()
@@ -148,13 +152,13 @@ class ChainSource:
             reported_seeds={} if are_block_hashes else self._reported_seeds(events),
             blocks=self._blocks({self.block, *seeds, *(each.block for each in own)}),
         )
-        # It was read last. A reorganisation while reading would have mixed two histories.
+        # The head was read again last. If it changed, a reorganisation may have mixed two histories.
         if result.blocks[self.block] != self._head:
             raise ChainError(f"block {self.block} was replaced while it was read: try again")
         return result
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
-        """Whether that round's block is still there and no round has closed since; errors as of ``task``."""
+        """Return whether ``last`` is still the task's latest closed round, in the same block."""
         count = self._task_view(task).rounds_closed
         if last is None:
             return count == 0
@@ -217,7 +221,7 @@ class ChainSource:
     # Seeds
 
     def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
-        """Probe the chain only if the events do not fit its blocks: where they do, all can be checked."""
+        """Probe the chain only if the events do not fit its blocks. If they fit, everything can be checked."""
         numbers_fit = all(
             each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
         )
@@ -250,7 +254,7 @@ class ChainSource:
         return dict(zip(ordered, map(_block, self._rpc.headers(ordered), ordered), strict=True))
 
     def _events(self) -> tuple[LoggedEvent, ...]:
-        """All events of the contracts, in the chain's order."""
+        """Return all events of the contracts in chain order."""
         deployment = self._deployment
         decoder = EventDecoder(deployment)
         found: dict[tuple[int, int], LoggedEvent | None] = {}

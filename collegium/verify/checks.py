@@ -1,4 +1,4 @@
-"""Verifies a task. ``verify_task`` is the function to call; ``verify_facts`` computes, without a chain."""
+"""The verifier's entry points: ``verify_task`` reads a chain, ``verify_facts`` checks data already read."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,13 +24,37 @@ def verify_task(
     *,
     token: str | None = None,
 ) -> Verdict:
-    """Recompute everything about a task that follows from public data.
+    """Recompute a task from public data, and return whether everything agrees.
 
-    The verdict is ok, or it names the first fact that is wrong in the order in which things happened. Several
-    endpoints have to say the same. ``signers`` are the keys that the validator knows, if it does.
+    Checks the contracts' code, all signatures, draws, tallies, points and payments, and recomputes every
+    aggregate bit for bit. A mismatch is not an exception: the verdict names the earliest wrong fact.
+
+    Args:
+        rpc_urls: One JSON-RPC URL of the chain, or several that must agree.
+        artifacts: A folder of artifacts, the URL of a hub that serves them, or an ``ArtifactSource``.
+        deployment: The deployment file's path, or its parsed content.
+        task: The task's number on chain.
+        signers: The path of a signers file, or its parsed content. It pins the council or node keys that you
+            know independently. Without it, all keys are taken from the endpoint.
+        list_facts: Also list every fact that agrees in ``Verdict.facts``.
+        token: The API token for the hub, if ``artifacts`` is a URL.
+
+    Returns:
+        The verdict. Check ``ok`` first, then ``wrong`` and ``condition``.
 
     Raises:
-        ChainError, VerificationError: an endpoint or the artifact source failed, or there is no such task.
+        ChainError: An endpoint failed or returned unusable data.
+        VerificationError: The task does not exist, or the artifact source or signers file is unusable.
+        ProtocolError: The deployment file is invalid.
+        OSError: A file cannot be read.
+
+    Example:
+        ```python
+        from collegium import verify_task
+
+        verdict = verify_task("https://rpc.example.org", "artifacts/", "deployment.json", task=1)
+        print(verdict.ok, verdict.facts_compared)
+        ```
     """
     if isinstance(artifacts, str | Path):
         artifacts = open_source(str(artifacts), token=token)
@@ -50,7 +74,16 @@ def verify_at(
     compare: Comparison,
     cache: Cache,
 ) -> Verdict:
-    """As ``verify_task``, at the endpoints' block, and without the work on artifacts that ``cache`` holds."""
+    """Verify a task at the block that ``endpoints`` is set to. See ``verify_task``.
+
+    Args:
+        endpoints: The chain.
+        source: Where the artifacts are read from.
+        task: The task's number on chain.
+        signers: The pinned keys, if any.
+        compare: Collects the compared facts.
+        cache: Results of earlier runs, whose artifacts are not read again.
+    """
     try:
         facts = endpoints.read_task(task, compare)
     except MismatchError as found:
@@ -73,7 +106,15 @@ def verify_facts(
     signers: PinnedSigners | None = None,
     cache: Cache | None = None,
 ) -> Verdict:
-    """As ``verify_task``, for facts already read from a chain."""
+    """Verify a task whose on-chain data has already been read. See ``verify_task``.
+
+    Args:
+        task: The on-chain data.
+        source: Where the artifacts are read from.
+        compare: Collects the compared facts.
+        signers: The pinned keys, if any.
+        cache: Results of earlier runs, if any.
+    """
     compare = compare or Comparison()
     signers = signers or PinnedSigners()
     replay = Replay(task, source, signers, compare, cache)

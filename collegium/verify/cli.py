@@ -1,4 +1,4 @@
-"""``collegium verify``: recompute a task from a chain and its artifacts, and say what is wrong."""
+"""``collegium verify``: recomputes a task from the chain and its artifacts, and reports mismatches."""
 
 from functools import partial
 from pathlib import Path
@@ -117,7 +117,7 @@ def verify(
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)
             _end_with(verdict, as_json)
-        # Without known signers an endpoint could have the validator sign a model of its own making.
+        # Without pinned signers, an endpoint could make the validator sign a model that it forged.
         if folder is None or key_file is None or known is None or as_json or facts:
             raise InvalidInputError(
                 "--watch needs --folder, --key-file and --signers, and takes no --json or --facts"

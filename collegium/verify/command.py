@@ -1,4 +1,4 @@
-"""What the validator's commands share: options, their files, the time limit and exit codes."""
+"""Options, input files, time limit and error handling shared by the verifier's commands."""
 
 import signal
 import sys
@@ -34,7 +34,7 @@ _ALARM_AGAIN_S = 5.0
 
 
 class NoVerdictOnError:
-    """Makes every error exit with 2 or 4: Python's own 1 would accuse somebody of a wrong fact."""
+    """Context manager that turns errors into exit code 2 or 4. Python's default, 1, means a wrong fact."""
 
     def __init__(self, as_json: bool) -> None:
         self._as_json = as_json
@@ -63,13 +63,13 @@ class NoVerdictOnError:
 
 @contextmanager
 def time_limit(seconds: float) -> Iterator[None]:
-    """Raise TimedOut in the main thread when the time is over, whatever it is doing then."""
+    """Raise ``VerificationTimeoutError`` in the main thread after ``seconds``, whatever it is doing."""
 
     def over(number: int, frame: FrameType | None) -> None:
         raise VerificationTimeoutError(f"it took more than {seconds:g} s; --timeout-s allows more")
 
     before = signal.signal(signal.SIGALRM, over)
-    # Again and again: a library might swallow the first.
+    # Repeat the alarm, because a library might swallow the first exception.
     signal.setitimer(signal.ITIMER_REAL, seconds, _ALARM_AGAIN_S)
     try:
         yield
@@ -79,7 +79,7 @@ def time_limit(seconds: float) -> Iterator[None]:
 
 
 def read_small_file(path: Path) -> bytes:
-    """A small file. Raises BadInput, OSError."""
+    """Read a file of at most 1 MiB. Raises ``InvalidInputError`` or ``OSError``."""
     with path.open("rb") as file:
         data = file.read(_MAX_FILE_BYTES + 1)
     if len(data) > _MAX_FILE_BYTES:
@@ -88,7 +88,7 @@ def read_small_file(path: Path) -> bytes:
 
 
 def read_small_text(path: Path) -> str:
-    """A small file of text. Raises BadInput, OSError."""
+    """Read a UTF-8 text file of at most 1 MiB. Raises ``InvalidInputError`` or ``OSError``."""
     try:
         return read_small_file(path).decode()
     except UnicodeDecodeError as error:
@@ -96,7 +96,7 @@ def read_small_text(path: Path) -> str:
 
 
 def read_token(token_file: Path) -> str:
-    """The bearer token in a file. Raises BadInput, OSError."""
+    """Read an API token from a file. Raises ``InvalidInputError`` or ``OSError``."""
     token = read_small_text(token_file).strip()
     if not token or not token.isascii() or not token.isprintable():
         raise InvalidInputError(

@@ -1,4 +1,4 @@
-"""Counts facts that agree and stops at the first that does not."""
+"""Compares recomputed values with reported ones, counts them, and stops at the first mismatch."""
 
 from dataclasses import is_dataclass
 from enum import Enum
@@ -13,7 +13,7 @@ _MAX_CHARACTERS = 12_000
 
 
 class MismatchError(Exception):
-    """A fact is not what it should be."""
+    """A reported value differs from the recomputed one. ``wrong`` describes it."""
 
     def __init__(self, wrong: WrongFact) -> None:
         super().__init__(wrong.message)
@@ -21,7 +21,11 @@ class MismatchError(Exception):
 
 
 class Comparison:
-    """The facts compared so far, and what could not be compared."""
+    """The running record of one verification: facts compared, and notes on those that could not be.
+
+    Args:
+        list_facts: Also keep a description of every fact that agrees.
+    """
 
     def __init__(self, *, list_facts: bool = False) -> None:
         self._list_facts = list_facts
@@ -41,10 +45,18 @@ class Comparison:
         node: str | None = None,
         suspect: Suspect = Suspect.ENDPOINT,
     ) -> None:
-        """Count a fact that is as expected.
+        """Compare one fact and count it.
+
+        Args:
+            fact: Its name in messages, such as "the seed".
+            expected: The recomputed value.
+            found: The reported value.
+            round_number: The round that it belongs to, if any.
+            node: The node that it belongs to, if any.
+            suspect: Who is most likely responsible for a mismatch.
 
         Raises:
-            Disagreement: it is not.
+            MismatchError: The values differ.
         """
         self.facts_compared += 1
         if expected != found:
@@ -57,7 +69,14 @@ class Comparison:
     def assert_fields_equal(
         self, fact: str, expected: object, found: object, round_number: int | None = None
     ) -> None:
-        """As ``same``; a struct is compared field by field, so that the wrong one is named."""
+        """Compare like ``assert_equal``, but structs field by field, so that a mismatch names the field.
+
+        Args:
+            fact: The name of the whole value.
+            expected: The recomputed value.
+            found: The reported value.
+            round_number: The round that it belongs to, if any.
+        """
         if _is_struct(expected) and type(found) is type(expected):
             for name, part in vars(expected).items():
                 self.assert_fields_equal(f"{fact}.{name}", part, getattr(found, name), round_number)
@@ -69,11 +88,17 @@ class Comparison:
             self.assert_equal(fact, expected=expected, found=found, round_number=round_number)
 
     def require(self, condition: str, holds: bool, round_number: int | None = None) -> None:
-        """As ``same``, for a condition without which the contracts refuse a call."""
+        """Check a precondition that the contracts enforce, and count it as a fact.
+
+        Args:
+            condition: The precondition as a clause, such as "the round may be voided".
+            holds: Whether it is true.
+            round_number: The round that it belongs to, if any.
+        """
         self.assert_equal(f"whether {condition}", expected=True, found=holds, round_number=round_number)
 
     def note_unchecked(self, reason: str) -> None:
-        """Count a fact that could not be compared, and say why."""
+        """Record a fact that could not be checked, and why."""
         self.notes.append(reason)
 
 
@@ -86,7 +111,16 @@ def build_mismatch(
     node: str | None = None,
     suspect: Suspect = Suspect.ENDPOINT,
 ) -> MismatchError:
-    """The error that names a wrong fact."""
+    """Return the error that describes a wrong fact.
+
+    Args:
+        fact: Its name in messages.
+        expected: The recomputed value.
+        found: The reported value.
+        round_number: The round that it belongs to, if any.
+        node: The node that it belongs to, if any.
+        suspect: Who is most likely responsible.
+    """
     return MismatchError(
         WrongFact(
             fact=fact,

@@ -1,4 +1,4 @@
-"""Follows the council from its founding on, and holds every order against the members of its time."""
+"""Replays the council from its founding, and checks each governance action against the members at the time."""
 
 from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
@@ -18,12 +18,20 @@ from contracts.protocol.settlement import sort_addresses
 
 
 class CouncilChecks:
-    """The council as the events leave it. Everything here raises Disagreement at a wrong fact."""
+    """The council's state during the replay. Methods raise ``MismatchError`` at a wrong fact.
+
+    Creating it consumes the two events that constructors emit, the only ones that need no governance action.
+
+    Args:
+        facts: The on-chain data.
+        log: The cursor over the events.
+        signatures: Checks the members' signatures.
+        compare: Collects the compared facts.
+    """
 
     def __init__(
         self, facts: TaskFacts, log: EventLog, signatures: SignatureChecks, compare: Comparison
     ) -> None:
-        """Take the two events that constructors emit, which alone need no order."""
         self._facts = facts
         self._log = log
         self._signatures = signatures
@@ -31,7 +39,7 @@ class CouncilChecks:
         self._executed: set[str] = set()
         founding = log.next_step()
         if not isinstance(founding, CouncilChanged):
-            # The file's block may be too late.
+            # The start block in the deployment file may be too late.
             fact = "the event that founds the council"
             raise build_mismatch(fact, expected="the first", found=None, suspect=Suspect.DEPLOYMENT)
         log.take()
@@ -47,7 +55,7 @@ class CouncilChecks:
         self._helper = named.helper
 
     def check_action(self, event: ActionExecuted) -> GovernanceCall | None:
-        """What enough members ordered; None if it is for a contract of another deployment."""
+        """Check an executed governance action and return its call, or None if it targets another deployment."""
         deployment, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
         try:
             call = decode_call(bytes.fromhex(event.call[2:]))
@@ -72,19 +80,19 @@ class CouncilChecks:
         return call if event.target == deployment.addresses.get(call.CONTRACT) else None
 
     def set_member(self, call: SetMember) -> None:
-        """Change the council, as it has ordered."""
+        """Apply a governance action that adds or removes a member."""
         others = set(self._council.members) - {call.member}
         members = others | {call.member} if call.is_member else others
         self._council = CouncilChanged(sort_addresses(members), call.threshold)
         self._log.expect(self._council)
 
     def name_helper(self, helper: str) -> None:
-        """Change the helper, as the council has ordered."""
+        """Apply a governance action that changes the helper, the account that may request rounds."""
         self._helper = helper
         self._log.expect(HelperNamed(helper))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """What the views have to say now."""
+        """Return the results that the contracts' view functions must report for the council."""
         return {
             ViewCall("Council", "members"): self._council.members,
             ViewCall("Council", "threshold"): self._council.threshold,

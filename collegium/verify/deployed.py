@@ -1,10 +1,10 @@
-"""Checks that the addresses hold the committed contracts, and that these belong together.
+"""Checks that the deployment's addresses hold this version's contracts, correctly linked to each other.
 
-The bytes on the chain are compared with the committed artifacts, all of them but two kinds, which the
-compiler leaves open: addresses of linked libraries, and the values that a constructor fixes. Each of these
-must be the same in all its places, so that what a getter shows is also what the code works with, and the
-constructor's values must be the ones that this deployment has. The token is anybody's ERC-20: its code is
-not known here. A consortium's own source of randomness is compared with the code hash in the deployment file.
+The code on chain is compared byte for byte with the committed artifacts, except where the compiler leaves
+placeholders: library addresses and immutables. Each placeholder must have the same value in all its
+positions, so a getter shows what the code really uses, and the immutables must match the deployment. The
+token can be any ERC-20, so its code is not checked. A custom source of randomness is compared with the code
+hash in the deployment file.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -31,16 +31,22 @@ _GETTERS: Mapping[abi.ContractName, tuple[str, ...]] = {
     "Lens": ("rounds",),
     "Treasury": ("council", "rounds", "token", "collateral"),
 }
-"""What each constructor fixes. A getter with the name of a deployment's contract has to give its address."""
+"""The getters of each contract's immutables. One named after a contract must return that contract's address.
+"""
 _TAKE_SIGNATURES = ("Council", "Registry", "Tasks", "Rounds")
 
 
 def check_contracts(chain: ChainSource, deployment: Deployment, compare: Comparison) -> None:
-    """Compare the code of all contracts, then what they say of each other and what their constructors fixed.
+    """Check every contract's code, its references to the others, and its immutables.
+
+    Args:
+        chain: The chain at the block to check.
+        deployment: The expected addresses and parameters.
+        compare: Collects the compared facts.
 
     Raises:
-        Disagreement: the first that is wrong.
-        ChainError: the endpoint failed or gave an unusable answer.
+        MismatchError: The first difference.
+        ChainError: The endpoint failed or returned unusable data.
     """
     addresses = deployment.committed_contracts
     codes = dict(zip(addresses, chain.codes(addresses.values()), strict=True))
@@ -72,7 +78,7 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
                 found=to_checksum_address(code[reference.offsets_bytes[0] :][:_ADDRESS_BYTES]),
                 suspect=Suspect.DEPLOYMENT,
             )
-    # A library knows its address, by which it tells a delegated call from a direct one.
+    # A library stores its own address, to tell a delegatecall from a direct call.
     without_getter = {"Settlement": [deployment.settlement], "Treasury": [deployment.tasks]}
     for name, words in fixed.items():
         values = [reported[call] for call in reported if call.contract == name] + without_getter.get(name, [])
@@ -83,7 +89,7 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
 
 
 def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) -> list[bytes]:
-    """Compare code with the committed one; returns the values that its constructor fixed."""
+    """Compare code with the committed artifact, and return the values of its immutables."""
     fact = f"the code of {contract}"
     runtime = abi.load(contract).runtime
     committed = _committed(runtime)
@@ -101,7 +107,7 @@ def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) ->
 
 
 def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fact: str) -> bytes:
-    """The one value at all of these places, which are zero afterwards."""
+    """Return the value that all these offsets must hold, and overwrite them with zeros."""
     values = {bytes(code[start : start + length_bytes]) for start in offsets_bytes}
     if len(values) != 1:
         raise build_mismatch(
@@ -116,7 +122,7 @@ def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fa
 
 
 def _committed(runtime: abi.RuntimeCode) -> bytes:
-    """The committed code with zeros in the places that are open."""
+    """Return the committed runtime code with zeros for its placeholders."""
     digits = runtime.bytecode.removeprefix("0x")
     for reference in runtime.link_references:
         for start in reference.offsets_bytes:
@@ -126,13 +132,13 @@ def _committed(runtime: abi.RuntimeCode) -> bytes:
 
 
 def _texts(values: Iterable[bytes | str | int]) -> tuple[str, ...]:
-    """Words, addresses and numbers as text, ascending: which of them is which is the compiler's secret."""
+    """Return the values as sorted hex numbers. The artifact does not say which immutable is which."""
     numbers = (int.from_bytes(each) if isinstance(each, bytes) else int(str(each), 0) for each in values)
     return tuple(map(hex, sorted(numbers)))
 
 
 def _domain_values(domain: Domain) -> Iterator[bytes | str | int]:
-    """What OpenZeppelin's EIP712 keeps: the domain's parts, hashed and as text, and its separator."""
+    """Yield the immutables of OpenZeppelin's EIP712: the domain's fields, hashed and as text, and separator."""
     yield from (domain.chain_id, domain.verifying_contract, domain.separator)
     for text in (str(value).encode() for kind, _, value in domain.members if kind == "string"):
         yield from (keccak(text), text.ljust(_WORD_BYTES - 1, b"\0") + bytes([len(text)]))

@@ -1,6 +1,6 @@
-"""Several RPC endpoints that have to say the same: whoever lies has to have all of them lie alike.
+"""Reads a task from several RPC endpoints and requires them to agree, so a liar must control all of them.
 
-Each is asked for everything, at the newest block that all of them have.
+Every endpoint is asked for everything, at the latest block that all of them have.
 """
 
 import time
@@ -21,16 +21,19 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import Event
 
 _MAX_LAG_S = 300
-"""One that hides the newest blocks would otherwise have all of them show an older model."""
+"""Without this limit, one endpoint that hides recent blocks would make all of them show an older model."""
 
 
 class CrossCheckedChain:
-    """The endpoints at ``rpc_urls``, the first of which is believed where all agree.
+    """The chain as seen through several endpoints that must agree.
 
-    The newest ``confirmations`` blocks are not read.
+    Args:
+        rpc_urls: The endpoints' URLs; at least one.
+        deployment: The contracts' addresses and chain ID.
+        confirmations: How many of the latest blocks to ignore.
 
     Raises:
-        ChainError: one does not answer, is another chain than the deployment's, or far behind the others.
+        ChainError: An endpoint is unreachable, serves another chain, or lags far behind the others.
     """
 
     def __init__(self, rpc_urls: Sequence[str], deployment: Deployment, confirmations: int = 0) -> None:
@@ -63,10 +66,11 @@ class CrossCheckedChain:
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
-        """Whether all say that ``last`` is still the task's last closed round: two questions to each.
+        """Return whether all endpoints still show ``last`` as the latest closed round. Two requests each.
 
         Raises:
-            ChainError, TaskUnknown: one failed, or there is no such task.
+            ChainError: An endpoint failed.
+            UnknownTaskError: There is no such task.
         """
         for host, chain in self._chains:
             with _tag_errors(host):
@@ -75,22 +79,23 @@ class CrossCheckedChain:
         return True
 
     def read_task(self, task: int, compare: Comparison) -> TaskFacts:
-        """All facts of a task, from contracts that are the committed ones.
+        """Check the contracts' code and read the task's data at every endpoint.
 
         Raises:
-            Disagreement: an endpoint shows other contracts, or other facts than the first.
-            ChainError, TaskUnknown: one failed, or there is no such task.
+            MismatchError: An endpoint shows other contracts, or other data than the first.
+            ChainError: An endpoint failed.
+            UnknownTaskError: There is no such task.
         """
         readings: list[tuple[str, TaskFacts]] = []
         for host, chain in self._chains:
             with _tag_errors(host):
-                # Before anything else is read: other contracts could answer anything.
+                # Check the code first: other contracts could return anything.
                 try:
                     check_contracts(chain, self._deployment, compare)
                 except MismatchError as found:
                     if not readings:
                         raise
-                    # The first endpoint has shown the right ones: the deployment file is not to blame.
+                    # The first endpoint showed the right code, so the deployment file is not at fault.
                     changes = {"fact": f"{found.wrong.fact} at {host}", "suspect": Suspect.ENDPOINT}
                     raise MismatchError(found.wrong.model_copy(update=changes)) from found
                 readings.append((host, chain.read_task(task)))
@@ -102,7 +107,7 @@ class CrossCheckedChain:
 
 @contextmanager
 def _tag_errors(host: str) -> Iterator[None]:
-    """Say which endpoint an error is about."""
+    """Add the endpoint's host to errors raised in the block."""
     try:
         yield
     except NO_VERDICT_ERRORS as error:
@@ -112,7 +117,7 @@ def _tag_errors(host: str) -> Iterator[None]:
 
 
 def _require_same(one: TaskFacts, host: str, other: TaskFacts, other_host: str) -> None:
-    """Raises Disagreement: the first place in which two readings differ, and what each says there."""
+    """Raise ``MismatchError`` at the first value in which two endpoints differ."""
     for first, second in zip_longest(_flatten(one), _flatten(other), fillvalue=("the end", "")):
         if first != second:
             raise build_mismatch(
@@ -123,7 +128,7 @@ def _require_same(one: TaskFacts, host: str, other: TaskFacts, other_host: str) 
 
 
 def _flatten(value: object, path: str = "") -> Iterator[tuple[str, object]]:
-    """All that was read, in order, with the way to it: ``view.parent_digest``; events are given whole."""
+    """Yield every value in order with its path, such as ``view.parent_digest``. Events are not split up."""
     if isinstance(value, tuple):
         for index, each in enumerate(value, start=1):
             yield from _flatten(each, f"{path}.{index}")

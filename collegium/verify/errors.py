@@ -1,10 +1,19 @@
-"""Why a verification could not be carried out; a wrong fact is not an error but a verdict."""
+"""Errors that prevent a verdict. A wrong fact is not an error; it is reported in the verdict."""
 
 from collegium.chain.errors import ChainError
 
 
 class VerificationError(Exception):
-    """The verification did not reach a verdict."""
+    """The verification could not be completed. This does not mean that anything is wrong with the task.
+
+    Example:
+        ```python
+        try:
+            verdict = verify_task(rpc_url, "artifacts/", "deployment.json", task=1)
+        except VerificationError as error:
+            print("no verdict:", error)
+        ```
+    """
 
 
 class UnknownTaskError(VerificationError):
@@ -12,16 +21,16 @@ class UnknownTaskError(VerificationError):
 
 
 class ArtifactSourceError(VerificationError):
-    """The artifact source cannot be read; an artifact that is merely missing is not this error."""
+    """The artifact source cannot be read. A missing artifact does not raise this error."""
 
 
 class InvalidInputError(VerificationError):
-    """A file or an option that the verification was given cannot be used."""
+    """An input file or option is unusable."""
 
 
 class VerificationTimeoutError(VerificationError):
-    """The verification took longer than it was allowed to."""
+    """The verification exceeded its time limit."""
 
 
 NO_VERDICT_ERRORS = (VerificationError, ChainError)
-"""All that keeps a verification from its verdict."""
+"""All errors that end a verification without a verdict."""

@@ -1,7 +1,8 @@
 """A cursor over the events that concern one task.
 
-An event is a cause (an order, a message, a payment) or a consequence. The replay takes a cause, computes its
-consequences, and expects exactly these next. So nothing can be left out, added or moved between them.
+Each event is either a cause (a governance action, a message, a payment) or a consequence. The replay takes a
+cause, computes its consequences, and expects exactly those next, so no event can be omitted, added or
+reordered unnoticed.
 """
 
 from collections import deque
@@ -11,11 +12,11 @@ from collegium.verify.facts import LoggedEvent, TaskFacts, concerns
 from contracts.protocol.events import Approved, Event, Revoked, TaskCreated
 
 _COUNTED_OVER_ALL_TASKS = (TaskCreated, Approved, Revoked)
-"""The numbers of tasks and the nonces of nodes follow from these."""
+"""These events of other tasks matter too: they determine task numbers and the nodes' nonces."""
 
 
 class EventLog:
-    """The events that are not yet played. ``block`` is that of the step which is being played."""
+    """The events that remain to be replayed. ``block`` is the block of the current step."""
 
     def __init__(self, facts: TaskFacts, compare: Comparison) -> None:
         self.block = facts.block
@@ -33,21 +34,21 @@ class EventLog:
         return self._facts.blocks[self.block].time_unix_s
 
     def next_step(self) -> Event | None:
-        """Go to the next event's block and show the event; at the end, go to the block that was read."""
+        """Move to the next event's block and return that event. At the end, move to the block that was read."""
         self.block = self._events[0].block if self._events else self._facts.block
         return self.peek()
 
     def peek(self, ahead: int = 0) -> Event | None:
-        """An event of this block, without taking it."""
+        """Return an upcoming event of the current block without consuming it, or None."""
         is_there = ahead < len(self._events) and self._events[ahead].block == self.block
         return self._events[ahead].event if is_there else None
 
     def take(self) -> LoggedEvent:
-        """The event that ``next_step`` showed."""
+        """Consume and return the next event."""
         return self._events.popleft()
 
     def expect(self, event: Event) -> None:
-        """Take the next event. Raises Disagreement: it is not this one, or not in this block."""
+        """Consume the next event. Raises ``MismatchError`` unless it equals ``event`` and is in this block."""
         found, name, number = self.peek(), type(event).__name__, getattr(event, "round", None)
         if type(found) is not type(event):
             shown = found and type(found).__name__

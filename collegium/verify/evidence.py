@@ -1,6 +1,6 @@
-"""Checks an evidence bundle against the chain: it is an artifact store and an audit log, and is not believed.
+"""Verifies an evidence bundle, an untrusted zip of artifacts and the audit log, against the chain.
 
-Nothing is unpacked by a name that the bundle gives.
+Nothing is extracted to a path that the bundle chooses.
 """
 
 import io
@@ -31,7 +31,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.sanitize import describe_validation_error, sanitize_excerpt
 
 MAX_READ_BYTES = 64 << 20
-"""Of what is read in one piece: the zip's list of files, and the index."""
+"""The size limit of what is read into memory at once: the zip's central directory, and the index."""
 _CHUNK_BYTES = 1 << 20
 _FILES = (evidence.README, evidence.INDEX, evidence.DEPLOYMENT, evidence.AUDIT_LOG)
 _DAMAGED = (zipfile.BadZipFile, EOFError, NotImplementedError, OverflowError, ValueError, struct.error)
@@ -39,7 +39,7 @@ _ENCRYPTED = 0x1
 
 
 class Bundle:
-    """An ``ArtifactSource`` in a zip. Everything here raises BadInput where that is no bundle."""
+    """An evidence bundle as an ``ArtifactSource``. Raises ``InvalidInputError`` if the zip is malformed."""
 
     def __init__(self, file: IO[bytes]) -> None:
         with _translate_zip_errors():
@@ -54,7 +54,7 @@ class Bundle:
             ) from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """As ``ArtifactSource.read``."""
+        """Return an artifact or None; see ``ArtifactSource.read``."""
         try:
             entry = self._zip.getinfo(evidence.artifact_name(digest))
         except KeyError:
@@ -66,7 +66,7 @@ class Bundle:
             return read_or_map(file, max_bytes)
 
     def audit_rows(self) -> list[AuditRow]:
-        """The log. Raises InvalidAuditRowError too."""
+        """Parse the bundle's audit log. Raises an error for a malformed row."""
         with _translate_zip_errors(), self._zip.open(evidence.AUDIT_LOG) as file:
             return list(read_rows(file))
 
@@ -86,11 +86,21 @@ def verify_bundle(
     list_facts: bool = False,
     anchored_by: Sequence[str] = (),
 ) -> Verdict:
-    """As ``verify_task`` with the bundle's artifacts; then its audit log is held against the chain's anchors.
+    """Verify a task with a bundle's artifacts, then check the bundle's audit log against on-chain anchors.
+
+    Args:
+        path: The bundle's zip file.
+        rpc_urls: The chain's JSON-RPC URLs, which must agree.
+        deployment: The contracts' addresses, from a source that you trust.
+        task: The task's number on chain.
+        signers: The pinned keys, if any.
+        list_facts: Also list every fact that agrees.
+        anchored_by: The accounts whose anchors count. By default the registry's helper.
 
     Raises:
-        ChainError, VerificationError, OSError: also where it is no bundle, is of another deployment or task, or
-            is older than a round of the task.
+        VerificationError: The bundle is malformed, belongs to another deployment or task, or is outdated.
+        ChainError: An endpoint failed.
+        OSError: The file cannot be read.
     """
     if not path.is_file():
         raise InvalidInputError(f"{path} is not a file")
@@ -110,7 +120,7 @@ def verify_bundle(
             raise VerificationError(
                 f"the bundle knows of {closed} closed rounds, and the endpoint shows {found}"
             )
-        # What any endpoint shows counts: one that hides an anchor then hides nothing.
+        # Use the anchors of all endpoints, so that a single one cannot hide an anchor.
         epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
         try:
             return _check_audit_log(verdict, bundle.audit_rows(), bundle.index.last_audit_row, epochs)
@@ -122,7 +132,7 @@ def _check_audit_log(
     verdict: Verdict, rows: list[AuditRow], stated: int, epochs: list[AnchoredEpoch]
 ) -> Verdict:
     last = max((row.number for row in rows), default=0)
-    # The bundle knows of the last closed round, so it cannot be older than what was anchored before that.
+    # The bundle includes the last closed round, so it must cover everything anchored before that round.
     closed_block = max((each.block for each in verdict.checkpoints), default=0)
     due = [each for each in epochs if each.last <= last or each.block <= closed_block]
     if found := check_log(rows, due):
@@ -132,7 +142,7 @@ def _check_audit_log(
     gaps = recorded_gaps(rows, due)
     conditions = [f"a restore lost rows {gap.first} to {gap.last} of the audit log" for gap in gaps]
     if (newest := max((each.last for each in epochs), default=0)) > last:
-        # An old bundle and a cut log look the same.
+        # An outdated bundle cannot be told from a truncated log.
         conditions.append(
             f"{describe_rows(last + 1, newest)} newer than the bundle, not cut off its audit log"
         )
@@ -164,7 +174,7 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
         name = entry.orig_filename
         if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
             raise InvalidInputError(f"the bundle holds {sanitize_excerpt(name)!r}, which belongs in none")
-        # Another program might show the other of the two.
+        # With duplicate names, another zip tool might show the entry that was not verified.
         if name in names:
             raise InvalidInputError(f"the bundle holds {name} twice")
         is_plain = entry.compress_type == zipfile.ZIP_STORED and entry.compress_size == entry.file_size
@@ -192,7 +202,7 @@ def _translate_zip_errors() -> Iterator[None]:
 
 
 class _SizeLimitedReader(io.BufferedReader):
-    """``zipfile`` reads a list of files of any length at once, and makes an object of each."""
+    """Limits read sizes, because ``zipfile`` loads a central directory of any length at once."""
 
     def read(self, size: int | None = -1, /) -> bytes:
         if size is not None and size > MAX_READ_BYTES:

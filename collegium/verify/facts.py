@@ -1,4 +1,4 @@
-"""What an endpoint says about a task: the contracts' code, views and events, untrusted until compared."""
+"""The data that an endpoint reports about a task: views, events and blocks. Untrusted until verified."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -22,11 +22,11 @@ from contracts.protocol.events import (
 from contracts.protocol.views import RoundView, TaskView
 
 SignedEvent = SignerRotated | GroupEvent | Approved | Revoked | Proposed | Committed | Attested
-"""What the contracts say when they have taken a message that its node signed."""
+"""The events that the contracts emit when they accept a node's signed message."""
 
 
 class ViewCall(NamedTuple):
-    """One call of a view."""
+    """A call of a contract's view function."""
 
     contract: ContractName
     function: str
@@ -38,7 +38,7 @@ class ViewCall(NamedTuple):
 
 @dataclass(frozen=True)
 class Block:
-    """A block's hash, and when it was sealed."""
+    """A block's hash and timestamp."""
 
     hash: str
     time_unix_s: int
@@ -54,19 +54,19 @@ class LoggedEvent:
 
 @dataclass(frozen=True)
 class TaskFacts:
-    """A task at one block, with the council and the nodes."""
+    """The on-chain data of one task at one block, including the council and the nodes."""
 
     task: int
     block: int
     deployment: Deployment
     view: TaskView
     events: tuple[LoggedEvent, ...]
-    """Of all tasks, in the chain's order."""
+    """The events of all tasks, in chain order."""
     blocks: Mapping[int, Block]
-    """The one that is read, those of the seeds, and those of all events but other tasks'."""
+    """The block that was read, the seed blocks, and the blocks of all events except those of other tasks."""
     rounds: Mapping[int, RoundView]
     view_results: Mapping[ViewCall, Any]
-    """What the other views say: of the council, nodes, points and money."""
+    """The results of the other view functions: council, nodes, points and treasury."""
     wallets: frozenset[str]
     """Members, nodes and signing keys that are contracts (ERC-1271)."""
     block_semantics: BlockSemantics
@@ -76,7 +76,7 @@ class TaskFacts:
 
     @property
     def checkpoints(self) -> tuple[Checkpoint, ...]:
-        """The model after each closed round, by its first close: a second may lie where no check got to."""
+        """The model after each closed round. Only the first close counts, as a second may be unverified."""
         found: dict[int, Checkpoint] = {}
         for logged in self.events:
             event = logged.event
@@ -91,5 +91,5 @@ class TaskFacts:
 
 
 def concerns(event_or_action: object, task: int) -> bool:
-    """Whether it is about that task, or about the whole consortium."""
+    """Return whether an event or governance call belongs to this task or to the whole consortium."""
     return getattr(event_or_action, "task", task) == task

@@ -20,7 +20,13 @@ from contracts.protocol.views import NodeView
 
 
 class RegistryChecks:
-    """The nodes as the events leave them. Everything here raises Disagreement at a wrong fact."""
+    """The registry's state during the replay. Methods raise ``MismatchError`` at a wrong fact.
+
+    Args:
+        log: The cursor over the events.
+        signatures: Checks the nodes' signatures.
+        compare: Collects the compared facts.
+    """
 
     def __init__(self, log: EventLog, signatures: SignatureChecks, compare: Comparison) -> None:
         self.owners: dict[int, str] = {}
@@ -35,13 +41,13 @@ class RegistryChecks:
         self._compare = compare
 
     def node(self, node: str) -> NodeView:
-        """A node that was ever admitted."""
+        """Return the state of a node, which must have been admitted at some time."""
         if node not in self.nodes:
             raise build_mismatch("the admission", expected="in the events", found=None, node=node)
         return self.nodes[node]
 
     def admit(self, call: Admit) -> None:
-        """Admit a node, as the council has ordered."""
+        """Apply a governance action that admits a node."""
         node, signer, group, now = call.node, call.signer, call.group, self._log.now_unix_s
         if known := self.nodes.get(node):
             is_return = (known.admitted, known.signer, known.group) == (False, signer, group)
@@ -55,12 +61,12 @@ class RegistryChecks:
         self._log.expect(NodeAdmitted(node, signer, group, now))
 
     def dismiss(self, node: str) -> None:
-        """Dismiss a node, as the council has ordered."""
+        """Apply a governance action that dismisses a node."""
         self.nodes[node] = replace(self.node(node), admitted=False)
         self._log.expect(NodeDismissed(node))
 
     def rotate(self, event: SignerRotated) -> None:
-        """Take a rotation, which the node's own account signs."""
+        """Check and apply a change of signing key, which the node's own account must sign."""
         self.nodes[event.node] = replace(self.node(event.node), signer=event.signer)
         self._log.take()
         self._signatures.check_rotation(event)
@@ -89,7 +95,7 @@ class RegistryChecks:
         return any(not self.nodes[account].admitted for account in accounts if account in self.nodes)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """What the views have to say now."""
+        """Return the results that the registry's view functions must report."""
         return {
             **{ViewCall("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
             **{ViewCall("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},

@@ -1,4 +1,4 @@
-"""How a verdict is printed, for people and as JSON."""
+"""Prints a verdict as text or JSON."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -15,7 +15,7 @@ from contracts.sanitize import sanitize_line
 
 
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
-    """Print all of it; with ``as_json`` the envelope is alone on stdout."""
+    """Print a verdict. With ``as_json``, stdout gets only the JSON envelope and the summary goes to stderr."""
     if as_json:
         print_json(_envelope(verdict))
     else:
@@ -55,7 +55,13 @@ def _table(verdict: Verdict) -> Table:
 
 
 def format_heading(task: int, block: int, block_time_unix_s: int) -> str:
-    """Which block was read, and how old it is."""
+    """Return the heading that names the verified block and its age.
+
+    Args:
+        task: The task's number.
+        block: The block's number.
+        block_time_unix_s: The block's timestamp.
+    """
     sealed = datetime.fromtimestamp(block_time_unix_s, UTC)
     age = datetime.now(UTC) - sealed
     is_past = age >= timedelta()
@@ -95,12 +101,24 @@ def _print_result(verdict: Verdict, console: Console) -> None:
 
 
 def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
-    """Print why there is no verdict."""
+    """Print why the verification ended without a verdict.
+
+    Args:
+        reason: The error message.
+        as_json: Also print a JSON envelope on stdout.
+        code: The error code in that envelope.
+    """
     if as_json:
         print_json({"ok": False, "error": {"code": code, "message": reason}})
     print_line(Console(stderr=True), f"no verdict: {reason}", "red")
 
 
 def print_line(console: Console, message: str, style: str) -> None:
-    """Print one line. A hostile endpoint or file may have a word in it, and could clear the screen."""
+    """Print one line with control characters escaped, since a hostile endpoint or file may supply text.
+
+    Args:
+        console: Where to print.
+        message: The text. It is not interpreted as markup.
+        style: A rich style, such as "bold red".
+    """
     console.print(sanitize_line(message), style=style, markup=False, highlight=False, soft_wrap=True)

@@ -1,7 +1,7 @@
-"""Plays a task's events once, in the chain's order, and then holds the result against the views.
+"""Replays a task's events in chain order, then compares the resulting state with the contracts' views.
 
-Trust flows one way: from the founding council to its orders, from these to nodes, their keys and the task's
-terms, and from the keys to every message of a round.
+Trust flows one way: from the founding council to its governance actions, from those to the nodes, their keys
+and the task's terms, and from the keys to every message of a round.
 """
 
 from collegium.verify.adapters import ArtifactChecks
@@ -39,7 +39,15 @@ from contracts.protocol.views import RoundView
 
 
 class Replay:
-    """One pass over the facts of a task."""
+    """One pass over the on-chain data of a task.
+
+    Args:
+        facts: The on-chain data.
+        source: Where the artifacts are read from.
+        pinned: The keys that the validator knows independently.
+        compare: Collects the compared facts.
+        cache: Results of earlier runs, if any.
+    """
 
     def __init__(
         self,
@@ -62,16 +70,21 @@ class Replay:
 
     @property
     def rounds(self) -> tuple[RoundView, ...]:
-        """The rounds that agree so far."""
+        """The rounds verified so far."""
         return tuple(self._task.rounds) if self._task else ()
 
     @property
     def unconfirmed_rounds(self) -> tuple[int, ...]:
-        """As in ``Verdict``."""
+        """The rounds whose outcome could differ if the endpoints hide attestations."""
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
 
     def run(self) -> None:
-        """Raises Disagreement: the first fact that is wrong; ArtifactSourceError."""
+        """Replay all events and compare the final state.
+
+        Raises:
+            MismatchError: The first wrong fact.
+            ArtifactSourceError: The artifact source cannot be read.
+        """
         report_seed_limits(self._facts, self._compare)
         council = CouncilChecks(self._facts, self._log, self._signatures, self._compare)
         while event := self._log.next_step():
@@ -158,7 +171,7 @@ class Replay:
         except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or self._require_task().has_proven_approval:
                 raise
-            # No node answers for a task that none is proven to have approved.
+            # Nodes are not blamed for a task that none of them provably approved.
             raise MismatchError(found.wrong.model_copy(update={"suspect": Suspect.ENDPOINT})) from found
         return artifacts
 

@@ -1,4 +1,4 @@
-"""Plays one round again from what nodes said in it, to the view that the lens has to show."""
+"""Replays one round from its nodes' messages and computes the view that the Lens contract must report."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -44,7 +44,18 @@ _MESSAGES: Mapping[Phase, tuple[type[RoundMessage], str]] = {
 
 
 class RoundChecks:
-    """The checks of one round. Everything here raises Disagreement at a wrong fact."""
+    """One round's state during the replay. Methods raise ``MismatchError`` at a wrong fact.
+
+    Args:
+        request: The event that opened the round.
+        balances: The points of each participating node's group at that time.
+        terms: The task's terms.
+        facts: The on-chain data.
+        log: The cursor over the events.
+        artifacts: Checks adapters and recomputes the aggregate.
+        signatures: Checks the nodes' signatures.
+        compare: Collects the compared facts.
+    """
 
     def __init__(
         self,
@@ -57,7 +68,6 @@ class RoundChecks:
         signatures: SignatureChecks,
         compare: Comparison,
     ) -> None:
-        """``balances`` are the points of each seat's group at the request."""
         self._task, self._number = request.task, request.round
         self._balances = balances
         self._terms = terms
@@ -69,7 +79,7 @@ class RoundChecks:
         self._proven: dict[Phase, set[str]] = {phase: set() for phase in _MESSAGES}
         self._has_unproven = False
         self.depends_on_missing_attestations = False
-        """Whether attestations that are missing or not proven could have given it another model."""
+        """Whether missing or unverified attestations could have changed the round's model."""
         self.view = RoundView(
             phase=Phase.REQUESTED,
             parent_digest=request.parent_digest,
@@ -92,14 +102,14 @@ class RoundChecks:
 
     @property
     def confirms_parent(self) -> bool:
-        """Whether most voters are proven to have signed a context of this round, and so its parent."""
+        """Whether a majority of voters provably signed a context of this round, and thereby its parent."""
         voters = {node for nodes in self._proven.values() for node in nodes} & {*self.view.voters}
         return settlement.is_majority(len(voters), len(self.view.voters))
 
-    # What nodes say
+    # Messages from nodes
 
     def apply_message(self, event: RoundMessage, signer: str) -> None:
-        """Take a message of the node whose signing key is ``signer``."""
+        """Check and apply a round message from the node whose signing key has the address ``signer``."""
         self._log.take()
         view, node = self.view, event.node
         phase, name = next((phase, name) for phase, (kind, name) in _MESSAGES.items() if kind is type(event))
@@ -179,10 +189,10 @@ class RoundChecks:
             expected = self.view.proposers if phase is Phase.TRAINING else self.view.voters
         return settlement.sort_addresses({*expected} - {*self._submitted(phase)})
 
-    # What follows from it
+    # Phase transitions
 
     def advance(self) -> None:
-        """End the phase."""
+        """End the current phase and check the events that result."""
         view, terms = self.view, self._terms
         is_late = self._log.now_unix_s > view.deadline_unix_s
         if view.phase is Phase.REQUESTED:
@@ -214,7 +224,7 @@ class RoundChecks:
             self._tally()
 
     def abort(self) -> None:
-        """Close the round with nobody at fault."""
+        """Close the round as aborted, without faults."""
         self._close(Phase.ABORTED, ())
 
     def _draw(self) -> None:
@@ -269,13 +279,13 @@ class RoundChecks:
         except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or not self._has_unproven:
                 raise
-            # No node is accused of what the endpoint may have made up.
+            # Do not blame nodes for messages that the endpoint may have forged.
             raise MismatchError(found.wrong.model_copy(update={"suspect": Suspect.SIGNERS})) from found
 
     def _end_attesting(self) -> None:
         view, voters = self.view, len(self.view.voters)
         reported = {a.node: (a.aggregate_digest, a.score_micronats) for a in view.attestations if a.attested}
-        # With nothing pinned, keys are as much the endpoint's word as wallets are.
+        # Without pinned keys, ECDSA signatures depend on the endpoint just as much as those of wallets.
         proven = [
             reported[n]
             for n in reported
@@ -344,11 +354,11 @@ class RoundChecks:
         self._log.expect(PhaseChanged(self._task, self._number, phase, context, deadline_unix_s))
 
     def finish(self) -> RoundView:
-        """When no event of the round is left: check its other adapters, and what the lens shows."""
+        """After the round's last event, check its rejected adapters and its view, and return the view."""
         for each in self.view.proposals:
             if not each.accepted:
                 self._artifacts.check_proposal(self._number, each.node, each.adapter_digest, accepted=False)
-        # Whether it is voided shows only later.
+        # A round is voided by a later event, so that flag is compared at the end of the task.
         shown = replace(self._facts.rounds[self._number], is_voided=False)
         self._compare.assert_fields_equal("Lens.roundOf", self.view, shown, self._number)
         return self.view
@@ -361,12 +371,12 @@ class RoundChecks:
 
 
 def model_after(view: RoundView) -> str:
-    """The digest that the next round starts from."""
+    """Return the digest of the model that the next round starts from."""
     return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
 
 
 def _possible_models(attestations: list[tuple[str, int]], voters: int) -> set[str | None]:
-    """What could be final if the other voters attested too; None for nothing."""
+    """Return the models that could be final if the other voters attested too. None stands for no model."""
     return {
         settlement.decide_outcome(attestations + [(digest, score)] * (voters - len(attestations)), voters)[1]
         for digest in {ZERO_DIGEST, *(digest for digest, _ in attestations)}

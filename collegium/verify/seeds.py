@@ -6,7 +6,7 @@ from collegium.verify.verdict import Suspect
 from contracts.protocol.events import Drawn, Event, RoundRequested
 
 _SEED_WINDOW_BLOCKS = 256
-"""The EVM remembers the hashes of so many blocks."""
+"""The EVM's ``blockhash`` covers only this many recent blocks."""
 
 
 def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
@@ -28,7 +28,13 @@ def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
 
 
 def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | None) -> int:
-    """Return the seed block of a request; the event's own where it is not a block number of the RPC."""
+    """Return the seed block that a round request must name.
+
+    Args:
+        facts: What the endpoint reported.
+        request_block: The block of the request.
+        event: The request's event. Its value is used on chains whose ``block.number`` differs from the RPC's.
+    """
     if not facts.block_semantics.numbers_match and isinstance(event, RoundRequested):
         return event.seed_block
     return request_block + 1

@@ -1,7 +1,7 @@
-"""Holds each order and each message against the keys that have to have signed it.
+"""Checks the signatures of governance actions and node messages.
 
-Every signature is in its event. One that a known key made is proven. That of a contract wallet is not: only
-the chain can ask a wallet, and the endpoint can call any account one.
+Every signature is part of its event. A signature by a known key is *proven*. A contract wallet's is not: only
+the chain can query a wallet, and the endpoint can claim that any account is one.
 """
 
 from collections import Counter
@@ -65,25 +65,40 @@ _MESSAGES: dict[type[SignedEvent], tuple[_Message, ContractName]] = {
     Committed: (Commit, "Rounds"),
     Attested: (Attestation, "Rounds"),
 }
-"""The message behind each event, and the contract that takes it."""
+"""For each event, the signed message behind it and the contract that accepts the message."""
 _WALLET = "a contract wallet, which only the chain can ask"
 
 
 class SignatureChecks:
-    """Who signed what, in the chain's order."""
+    """Checks signatures and nonces in chain order.
+
+    Args:
+        facts: The on-chain data.
+        pinned: The keys that the validator knows independently.
+        compare: Collects the compared facts.
+    """
 
     def __init__(self, facts: TaskFacts, pinned: PinnedSigners, compare: Comparison) -> None:
         self.pinned = pinned
         self._facts = facts
         self._compare = compare
-        # A wallet can remove its code, even in the block in which it signed: then no endpoint shows it.
+        # A wallet can remove its code in the very block in which it signed, and then no endpoint shows it.
         self._wallets = facts.wallets.union(pinned.wallets)
         self._nonces: Counter[tuple[ContractName, str]] = Counter()
         self._unproven_keys: set[str] = set()
-        """Nodes whose last rotation is not proven: their key may be the endpoint's."""
+        """Nodes whose last rotation is not proven. The endpoint may have chosen their current key."""
 
     def check_action(self, name: str, event: ActionExecuted, council: CouncilChanged) -> None:
-        """Raises Disagreement: fewer members than the threshold signed the order's digest."""
+        """Check that enough council members signed a governance action.
+
+        Args:
+            name: The action's name in messages.
+            event: The event of its execution, which holds the signatures.
+            council: The members and the threshold at that time.
+
+        Raises:
+            MismatchError: Fewer members than the threshold signed its digest.
+        """
         digest = bytes.fromhex(event.digest[2:])
         signed = {
             member
@@ -107,25 +122,32 @@ class SignatureChecks:
         self._compare.actions += 1
 
     def check_rotation(self, event: SignerRotated) -> None:
-        """As ``message``, for what a node's own account signs."""
+        """Check a change of signing key, which the node's own account must sign."""
         self._unproven_keys.discard(event.node)
         # Pinned keys need no rotation to prove them.
         if not self.check_message(event, event.node) and not self.pinned.nodes:
             self._unproven_keys.add(event.node)
 
     def check_message(self, event: SignedEvent, signer: str, **extra_fields: str) -> bool:
-        """Whether the message behind an event is proven; ``extra_fields`` are its fields that the event lacks.
+        """Check the signature of the message behind an event, and return whether it is proven.
 
-        What rests on a wallet counts as not checked, or one node could make every verdict wrong.
+        A signature that depends on a wallet counts as unchecked, not as wrong. Otherwise one node could make
+        every verdict fail.
+
+        Args:
+            event: The event that the message caused.
+            signer: The account that must have signed it.
+            **extra_fields: Fields of the message that the event does not contain.
 
         Raises:
-            Disagreement: it is out of turn, ``signer`` is a key and did not sign it, or is not pinned.
+            MismatchError: The nonce is wrong, ``signer`` is a key that did not sign, or it is not the pinned
+                key.
         """
         (kind, contract), deployment, node = _MESSAGES[type(event)], self._facts.deployment, event.node
         name, number = to_snake(kind.__name__).replace("_", " "), getattr(event, "round", None)
         assert_equal = partial(self._compare.assert_equal, round_number=number, node=node)
         if isinstance(event, SignerRotated | GroupEvent | Approved | Revoked):
-            # Or an old rotation could bring a stolen key back.
+            # Without this check, replaying an old rotation could restore a stolen key.
             assert_equal(f"the nonce of the {name}", expected=self.use_nonce(event), found=event.nonce)
         message = kind.model_construct(**vars(event) | extra_fields)
         digest = message.digest(Domain(deployment.chain_id, deployment.addresses[contract]))
@@ -149,7 +171,7 @@ class SignatureChecks:
         return True
 
     def use_nonce(self, event: SignedEvent) -> int:
-        """How many messages of its node the event's contract had taken before it."""
+        """Return the node's next nonce at the event's contract, and increment it."""
         key = _MESSAGES[type(event)][1], event.node
         self._nonces[key] += 1
         return self._nonces[key] - 1

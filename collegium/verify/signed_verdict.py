@@ -1,7 +1,7 @@
-"""A validator's verdict on one closed round: lines of text, and their signature (EIP-191) as the last line.
+"""A validator's signed verdict on one closed round: lines of text, then their EIP-191 signature.
 
-The file is the very text that is signed, and has one spelling. So a person, this module and ``cast`` read the
-same from it.
+The file holds exactly the signed text in one canonical form, so a human, this module and ``cast`` all read
+the same from it.
 """
 
 import os
@@ -32,37 +32,37 @@ _MAX_BYTES = 1024
 
 
 class SignedVerdict(Checkpoint):
-    """What a validator says of a round that a certain block closed."""
+    """A validator's statement that a round, closed in a specific block, is correct or wrong."""
 
     validator: Address
     chain: int
     contract: Address
-    """The rounds contract."""
+    """The address of the Rounds contract."""
     task: TaskNumber
     result: Literal["ok", "wrong"]
 
     @property
     def text(self) -> str:
-        """What is signed."""
+        """The canonical text that is signed."""
         return _TEXT.format(**self.model_dump())
 
     def is_about(self, deployment: Deployment, task: int) -> bool:
-        """Whether it speaks of that task on that chain."""
+        """Return whether the verdict refers to this task of this deployment."""
         return (self.chain, self.contract, self.task) == (deployment.chain_id, deployment.rounds, task)
 
     def to_file(self, private_key: str) -> bytes:
-        """The text and its signature."""
+        """Sign the verdict and return the content of its file."""
         return f"{self.text}\n{sign(personal_digest(self.text), private_key)}\n".encode()
 
     @classmethod
     def read(cls, path: Path) -> Self:
-        """The verdict in a file that anybody may have made.
+        """Parse an untrusted verdict file and check its signature.
 
         Raises:
-            BadInput: it cannot be read, is no verdict, or is not signed by the validator that it names.
+            InvalidInputError: It is unreadable, malformed, or not signed by the validator that it names.
         """
         try:
-            # A named pipe would be waited for.
+            # Open without blocking, in case the file is a named pipe.
             with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
                 data = os.read(file.fileno(), _MAX_BYTES)
             text, _, signature = data.decode("ascii", errors="replace").removesuffix("\n").rpartition("\n")

@@ -1,4 +1,4 @@
-"""The keys that a validator pins: a text file that it made itself."""
+"""The signers file, in which a validator pins the keys that it knows independently of any endpoint."""
 
 from dataclasses import dataclass, field
 
@@ -11,26 +11,29 @@ from contracts.protocol.settlement import sort_addresses
 
 @dataclass
 class PinnedSigners:
-    """Whom a validator knows without asking an endpoint; by default, nobody."""
+    """The keys that a validator knows without asking an endpoint. Empty by default."""
 
     council: CouncilChanged | None = None
-    """The founding one. A later one would not do: a made-up council could admit nodes and hand over to it."""
+    """The founding council. A later one is not enough: a forged council could admit nodes, then hand over."""
     nodes: dict[str, set[str]] = field(default_factory=dict)
-    """Node → the signing keys that it has or had."""
+    """The current and former signing keys of each node."""
     wallets: dict[str, set[str]] = field(default_factory=dict)
-    """What is or was a contract wallet → the keys that may each sign for it, if any are known."""
+    """For each current or former contract wallet, the known keys that may each sign for it."""
 
     @property
     def pins(self) -> tuple[str, ...]:
-        """Which of the two it pins."""
+        """Which of "council" and "nodes" are pinned."""
         return tuple(name for name, known in (("council", self.council), ("nodes", self.nodes)) if known)
 
 
 def parse_signers(text: str) -> PinnedSigners:
-    """Lines of ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``; comments after ``#``.
+    """Parse a signers file.
+
+    Each line is ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``. ``#`` starts a
+    comment.
 
     Raises:
-        BadInput: a line has anything else, or neither a council nor a node is named.
+        InvalidInputError: A line is malformed, or the file names neither a council nor a node.
     """
     signers = PinnedSigners()
     for number, line in enumerate(text.splitlines(), start=1):

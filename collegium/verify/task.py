@@ -1,4 +1,4 @@
-"""Follows one task: approvals, requests and their seats, points, pauses and its end."""
+"""Replays one task: approvals, round requests, points, pauses and its end."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -31,7 +31,17 @@ from contracts.protocol.views import RoundView, TaskView
 
 
 class TaskChecks:
-    """The task as the events leave it. Everything here raises Disagreement at a wrong fact."""
+    """The task's state during the replay. Methods raise ``MismatchError`` at a wrong fact.
+
+    Args:
+        terms: The task's terms.
+        facts: The on-chain data.
+        log: The cursor over the events.
+        registry: The registry's state.
+        read_spec: Loads and checks the task spec. Called once, when it is first needed.
+        signatures: Checks the nodes' signatures.
+        compare: Collects the compared facts.
+    """
 
     def __init__(
         self,
@@ -47,7 +57,7 @@ class TaskChecks:
             terms, log.now_unix_s, 0, 0, 0, 0, False, False, terms.initial_adapter_digest, ()
         )
         self.rounds: list[RoundView] = []
-        """Those that agree, from the first on."""
+        """The verified rounds, starting with the first."""
         self.open_round: RoundChecks | None = None
         self.unconfirmed_rounds: list[int] = []
         self.has_proven_approval = False
@@ -57,7 +67,7 @@ class TaskChecks:
         self._facts = facts
         self._log = log
         self._registry = registry
-        # Not before the approvals: these say who answers for a broken spec.
+        # Read it only after the approvals, which determine who is responsible for an invalid spec.
         self._read_spec = cache(read_spec)
         self._signatures = signatures
         self._compare = compare
@@ -66,13 +76,13 @@ class TaskChecks:
 
     @property
     def earned(self) -> int:
-        """The sum of the balances above 0."""
+        """The sum of all positive point balances."""
         return sum(max(0, balance) for balance in self.points.values())
 
-    # What nodes do
+    # Messages from nodes
 
     def apply_approval(self, event: Approved | Revoked) -> None:
-        """Take an approval of all the terms, or its revocation."""
+        """Check and apply a node's approval of the task's terms, or its revocation."""
         node, view = self._registry.node(event.node), self.view
         self._log.take()
         is_proven = self._signatures.check_message(event, node.signer, terms_digest=view.terms.digest)
@@ -84,7 +94,7 @@ class TaskChecks:
         self.view = replace(view, approved=settlement.sort_addresses(approved))
 
     def request(self, is_eligible: Callable[[str], bool]) -> None:
-        """Open the next round; ``is_eligible`` is the task's gate."""
+        """Open the next round. ``is_eligible`` returns whether the task's gate contract lets a node take part."""
         view, terms, log = self.view, self.view.terms, self._log
         number, now = view.rounds_requested + 1, log.now_unix_s
         is_barred = self.open_round or view.is_paused or view.is_over or now < terms.not_before_unix_s
@@ -109,18 +119,18 @@ class TaskChecks:
         self.view = replace(view, rounds_requested=number)
 
     def apply_message(self, event: RoundMessage) -> None:
-        """Take a message of the open round."""
+        """Check and apply a message of the open round."""
         checks = self._require_open(event.round)
         checks.apply_message(event, self._registry.node(event.node).signer)
         if self.unconfirmed_rounds and checks.confirms_parent:
             self.unconfirmed_rounds.clear()
 
-    # What anyone does
+    # Calls that anyone may make
 
     def advance(self, number: int) -> None:
         """End the open round's phase."""
         checks = self._require_open(number)
-        # No event says "expired": it is a close without faults that the task's end follows.
+        # There is no "expired" event. Expiry shows as an abort without faults, followed by the task's end.
         is_blameless = self._log.peek(1) == Settled(self._number, number, (), (), ())
         is_aborted = getattr(self._log.peek(), "phase", None) is Phase.ABORTED
         if self._is_idle() and is_aborted and is_blameless and isinstance(self._log.peek(3), TaskEnded):
@@ -136,7 +146,7 @@ class TaskChecks:
                 self._set_paused(True)
 
     def expire(self) -> None:
-        """End a task that has stood still."""
+        """End a task that has been idle for too long."""
         self._compare.require(
             "a task that expires has stood still", self._is_idle() and not self.view.is_over
         )
@@ -144,7 +154,7 @@ class TaskChecks:
         if not self.view.is_over:
             self._end()
 
-    # What the council orders
+    # Governance actions
 
     def apply_action(self, call: Pause | Unpause | Cancel) -> None:
         """Pause, unpause or cancel the task."""
@@ -163,7 +173,7 @@ class TaskChecks:
                     self._end()
 
     def void(self, number: int) -> None:
-        """Take a final round's points back."""
+        """Apply a governance action that revokes a final round's points."""
         self._compare.require("a round that is voided is closed", number <= len(self.rounds), number)
         view = self.rounds[number - 1]
         is_in_time = self._log.now_unix_s < view.closed_unix_s + self.view.terms.appeal_s
@@ -173,10 +183,10 @@ class TaskChecks:
         self._credit(view, -1)
         self._log.expect(RoundVoided(self._number, number))
 
-    # When all events are played
+    # Final checks
 
     def finish(self) -> None:
-        """Compare with what the lens shows."""
+        """Compare the final state of the task and its rounds with the Lens contract's views."""
         self._read_spec()
         if self.open_round is not None:
             self.rounds.append(self.open_round.finish())
@@ -194,7 +204,7 @@ class TaskChecks:
         self._compare.assert_fields_equal("Lens.taskOf", self.view, self._facts.view)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """What the other views have to say now."""
+        """Return the results that the view functions for points must report."""
         points = {
             ViewCall("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
         }

@@ -1,4 +1,4 @@
-"""Keeps the treasury's books of one task: pool, collateral, fines and payouts, in base units of the token."""
+"""Replays one task's treasury accounts: pool, collateral, fines and payouts, in base units of the token."""
 
 from collections import Counter
 
@@ -22,12 +22,20 @@ from contracts.protocol.governance_actions import Waive
 from contracts.protocol.settlement import Fault
 
 Booking = Funded | Deposited | Withdrawn | Fined | RoundBooked | Claimed | Refunded
-"""What anyone can have the treasury do."""
+"""The treasury events that anyone can cause."""
 _OWED_SIGNS = {Funded: 1, Deposited: 1, Waived: 1, Fined: -1, Withdrawn: -1, Claimed: -1, Refunded: -1}
 
 
 class TreasuryChecks:
-    """The books as the events leave them. Everything here raises Disagreement at a wrong fact."""
+    """The treasury's state during the replay. Methods raise ``MismatchError`` at a wrong fact.
+
+    Args:
+        task: The task's state.
+        facts: The on-chain data.
+        log: The cursor over the events.
+        registry: The registry's state.
+        compare: Collects the compared facts.
+    """
 
     def __init__(
         self, task: TaskChecks, facts: TaskFacts, log: EventLog, registry: RegistryChecks, compare: Comparison
@@ -48,11 +56,11 @@ class TreasuryChecks:
         self._refunded: set[str] = set()
 
     def is_eligible(self, node: str) -> bool:
-        """Whether half of the node's collateral is left."""
+        """Return whether a node may take part in a round: at least half of its collateral must remain."""
         return 2 * self._held[node] >= self._collateral
 
     def apply(self, event: Booking) -> None:
-        """Take a payment, or the booking of a round."""
+        """Check and apply a payment or the booking of a round."""
         view, require, expect = self._task.view, self._compare.require, self._log.expect
         match event:
             case Funded(_, funder, amount):
@@ -84,7 +92,7 @@ class TreasuryChecks:
                 self._refunded.add(funder)
 
     def waive(self, call: Waive) -> None:
-        """Give a fine back, as the council has ordered."""
+        """Apply a governance action that refunds a fine."""
         key = call.round, call.node
         is_open = key in self._fines and self._log.now_unix_s < self._fines[key].appeal_until_unix_s
         self._compare.require("the fine may be waived", is_open, call.round)
@@ -93,7 +101,7 @@ class TreasuryChecks:
         self._log.expect(Waived(self._number, call.round, call.node, amount))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """What the views have to say now. Other tasks count as their events state them."""
+        """Return the results that the treasury's views must report. Other tasks' events are taken as given."""
         task = self._number
         events = (logged.event for logged in self._facts.events)
         return {
@@ -108,11 +116,11 @@ class TreasuryChecks:
         }
 
     def check_solvency(self) -> None:
-        """Compare the tokens that it holds with what it owes."""
-        expected_views = self._facts.view_results
-        held = expected_views[ViewCall("TestToken", "balanceOf", (self._facts.deployment.treasury,))]
+        """Check that the treasury holds at least as many tokens as it owes."""
+        results = self._facts.view_results
+        held = results[ViewCall("TestToken", "balanceOf", (self._facts.deployment.treasury,))]
         self._compare.require(
-            "the treasury holds what it owes", held >= expected_views[ViewCall("Treasury", "totalOwed")]
+            "the treasury holds what it owes", held >= results[ViewCall("Treasury", "totalOwed")]
         )
 
     def _book(self) -> None:

@@ -1,4 +1,4 @@
-"""What a verification found, for people and for JSON."""
+"""The result of a verification."""
 
 from enum import StrEnum
 
@@ -8,7 +8,7 @@ from contracts.digests import Digest
 from contracts.protocol.views import RoundView
 
 MISSING = "missing"
-"""What is found of an artifact that the store does not have."""
+"""The ``found`` value for an artifact that the store does not have."""
 
 
 class _Part(BaseModel):
@@ -16,24 +16,24 @@ class _Part(BaseModel):
 
 
 class Suspect(StrEnum):
-    """Who has most likely made a fact wrong."""
+    """The party most likely responsible for a wrong fact."""
 
     ENDPOINT = "endpoint"
-    """What the chain's contracts rule out: somebody changed the endpoint's answers."""
+    """The contracts cannot produce this data, so the endpoint's responses were altered."""
     STORE = "store"
     DEPLOYMENT = "deployment"
     SIGNERS = "signers"
-    """The chain shows another council, key or wallet than the validator's file has."""
+    """The chain shows another council, key or wallet than the validator's signers file."""
     NODE = "node"
-    """What nodes signed cannot be right."""
+    """Nodes signed something that cannot be right."""
     STORE_OR_NODE = "store_or_node"
     """An artifact is too large to hash, so it is unknown whether it is the one that nodes signed."""
     HUB = "hub"
-    """The audit log in a bundle is not as it was written."""
+    """The audit log in a bundle was altered."""
 
     @property
     def advice(self) -> str:
-        """Whom to ask next."""
+        """A description of the suspect and what to do next."""
         return _ADVICE[self]
 
 
@@ -49,7 +49,7 @@ _ADVICE = {
 
 
 class WrongFact(_Part):
-    """The first fact that differs from what everybody can recompute."""
+    """The first reported value that differs from the recomputed one."""
 
     fact: str
     round: int | None
@@ -60,21 +60,27 @@ class WrongFact(_Part):
 
     @property
     def message(self) -> str:
-        """The fact in one sentence."""
+        """The mismatch as one sentence."""
         return (
             f"{format_fact(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
         )
 
 
 def format_fact(fact: str, round_number: int | None, node: str | None) -> str:
-    """A fact with its round and its node, where it has them."""
+    """Return a fact's name for messages.
+
+    Args:
+        fact: The bare name.
+        round_number: The round that it belongs to, if any.
+        node: The node that it belongs to, if any.
+    """
     where = f"round {round_number}: " if round_number is not None else ""
     whose = f" of {node}" if node is not None else ""
     return f"{where}{fact}{whose}"
 
 
 class Checkpoint(_Part):
-    """A task's model from a certain block on, which closed a round: what a validator signs."""
+    """A task's model after a round, and the block that closed the round. Validators sign these."""
 
     round: int
     block: int
@@ -83,52 +89,63 @@ class Checkpoint(_Part):
 
 
 class AuditLogFacts(_Part):
-    """How many rows a bundle's audit log has, and how many of them are as anchored on chain."""
+    """The number of rows in a bundle's audit log, and how many of them match on-chain anchors."""
 
     rows: int
     anchored_rows: int
 
 
 class Verdict(_Part):
-    """The outcome of verifying one task."""
+    """The outcome of verifying one task.
+
+    Example:
+        ```python
+        verdict = verify_task(rpc_url, "artifacts/", "deployment.json", task=1)
+        if verdict.wrong is not None:
+            print(verdict.wrong.message, verdict.wrong.suspect)
+        elif not verdict.ok:
+            print("correct only if", verdict.condition)
+        ```
+    """
 
     task: int
     block: int
-    """The height that was verified."""
+    """The number of the block at which the task was verified."""
     block_time_unix_s: int
     pinned: tuple[str, ...]
-    """Of "council" and "nodes", whose keys the validator knew without the endpoint."""
+    """Which of "council" and "nodes" had keys that the validator knew independently of the endpoint."""
     wrong: WrongFact | None
+    """The first wrong fact, or None if everything agrees."""
     actions: int = 0
-    """Orders that are signed by enough members."""
+    """The number of governance actions whose signatures were verified."""
     signatures: int = 0
-    """Messages that are signed by their node."""
+    """The number of node messages whose signatures were verified."""
     facts_compared: int
     facts_unchecked: int = 0
-    """Facts that could not be checked; ``notes`` say why."""
+    """The number of facts that could not be checked; ``notes`` has the reasons."""
     rounds: tuple[RoundView, ...] = ()
-    """Those that agree, from the first on; the last may be open."""
+    """The verified rounds, starting with the first. The last may still be open."""
     unconfirmed_rounds: tuple[int, ...] = ()
-    """Those that may have ended with another model, if every endpoint that was asked hides attestations."""
+    """The rounds that may have ended with another model if all queried endpoints hide attestations."""
     checkpoints: tuple[Checkpoint, ...] = ()
-    """Checked or not."""
+    """The model after each closed round as the chain reports it, whether verified or not."""
     facts: tuple[str, ...] = ()
-    """Each fact that agrees, if that was asked for."""
+    """A description of each fact that agrees, if ``list_facts`` was set."""
     notes: tuple[str, ...] = ()
-    """What could not be checked, and why that is no fault."""
+    """What could not be checked, and why."""
     audit_log: AuditLogFacts | None = None
-    """Of a bundle in which nothing is wrong."""
+    """The audit log's row counts, if a bundle was verified and nothing is wrong."""
     audit_conditions: tuple[str, ...] = ()
-    """What has to be so for that log to be whole."""
+    """The assumptions under which that audit log is complete."""
 
     @property
     def ok(self) -> bool:
-        """Whether all that was compared agrees, under no condition."""
+        """Whether everything compared agrees, unconditionally."""
         return self.wrong is None and not self.condition
 
     @property
     def condition(self) -> str:
-        """What has to be so for the unconfirmed rounds and the audit log to be right; empty for nothing."""
+        """The assumptions that the unconfirmed rounds and the audit log depend on; empty if there are none."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
         return " and ".join([*of_rounds, *self.audit_conditions])

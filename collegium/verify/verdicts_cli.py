@@ -1,4 +1,4 @@
-"""``collegium verdicts``: count what validators have signed about a round, without any artifact."""
+"""``collegium verdicts``: counts the validators' signed verdicts on a round. Needs no artifacts."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -62,7 +62,7 @@ def verdicts(
         for verdict in _iter_trusted_verdicts(
             folder, trusted, at, task, closed, wants_last=round_number is None
         ):
-            # Also of an earlier round: a watcher signs nothing after a wrong one.
+            # Earlier rounds count too, because a watcher signs nothing after a wrong round.
             if (verdict.result, verdict.model_digest) != ("ok", closed[verdict.round].model_digest):
                 reported = f"round {verdict.round} is {verdict.result} with model {verdict.model_digest}"
                 shown = f"the endpoint shows {closed[verdict.round].model_digest}"
@@ -81,7 +81,7 @@ def verdicts(
 
 
 def _closed_up_to(last: int | None, endpoints: CrossCheckedChain, task: int) -> dict[int, Checkpoint]:
-    """Every round from the first to ``last``. Raises ChainError: the endpoints do not show them alike."""
+    """Return the checkpoints of rounds 1 to ``last``. Raises ``ChainError`` if the endpoints disagree."""
     try:
         facts = endpoints.read_task(task, Comparison())
     except MismatchError as found:
@@ -103,10 +103,10 @@ def _iter_trusted_verdicts(
     *,
     wants_last: bool,
 ) -> Iterator[SignedVerdict]:
-    """The trusted verdicts on these rounds. Other files end nothing: anybody may have put them there.
+    """Yield the trusted verdicts on these rounds. Other files are skipped, as anyone may have added them.
 
     Raises:
-        ChainError: the last round is wanted, and a trusted validator knows a later one.
+        ChainError: The latest round is wanted, but a trusted validator has signed a later one.
     """
     for file in sorted(folder.iterdir()):
         try:

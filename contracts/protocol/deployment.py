@@ -18,7 +18,14 @@ class InvalidDeploymentError(ProtocolError):
 
 
 class Deployment(BaseModel):
-    """The contract addresses of one consortium, as written by ``collegium hub init``."""
+    """The contract addresses of one consortium, as written by ``collegium hub init``.
+
+    Example:
+        ```python
+        deployment = Deployment.parse(Path("deployment.json").read_bytes())
+        print(deployment.chain_id, deployment.rounds)
+        ```
+    """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 

@@ -28,7 +28,14 @@ MAX_SPEC_BYTES = 1 << 20
 
 
 class TaskSpec(SpecModel):
-    """Everything a node needs to train and score a task. Load one with ``TaskSpec.parse``."""
+    """Everything a node needs to train and score a task. Load one with ``TaskSpec.parse``.
+
+    Example:
+        ```python
+        spec = TaskSpec.parse(Path("task.json").read_bytes())
+        print(spec.name, spec.digest)
+        ```
+    """
 
     schema_version: Literal["collegium.task/2"] = Field(alias="schema")
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]

@@ -42,7 +42,11 @@ class SignatureService:
     _trusted: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
     def run_verified(self, attempt: Callable[[SignatureClaim | None], Result]) -> Result:
-        """Run ``attempt(None)``; if it needs a wallet's confirmation, get that and run it again with the claim.
+        """Run an operation that checks a signature, asking the account's wallet if necessary.
+
+        Args:
+            attempt: Called with None first. If it raises ``UnprovenSignatureError`` and the wallet accepts
+                the signature, it is called again with the accepted claim.
 
         Raises:
             BadSignatureError: The account is not a wallet that accepts the signature.

@@ -1,1 +1,1 @@
-"""``collegium verify --watch``: a verifier that stays up, signs a verdict on each round, and alerts."""
+"""``collegium verify --watch``: verifies continuously, signs a verdict on each round, and sends alerts."""

@@ -1,4 +1,4 @@
-"""A watcher's folder: its verdicts, its status and its cache. Every method may raise OSError."""
+"""The watcher's state folder: signed verdicts, status, metrics and cache. Methods may raise ``OSError``."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,15 +16,22 @@ from contracts.protocol.signatures import derive_address
 from contracts.sanitize import describe_validation_error
 
 MAX_WITHDRAWN = 10_000
-"""An endpoint can make up a reorganisation for every check."""
+"""Limits disk use, because an endpoint can fake a reorganisation at every check."""
 
 
 @contextmanager
 def open_folder(path: Path, deployment: Deployment, task: int, private_key: str) -> Iterator["WatchFolder"]:
-    """The folder at ``path``, made if need be, for this process alone.
+    """Open the watcher's folder under an exclusive lock, creating it if necessary.
+
+    Args:
+        path: The folder.
+        deployment: The deployment that is watched.
+        task: The task that is watched.
+        private_key: The validator's key, which signs the verdicts.
 
     Raises:
-        BadInput: it is in use, damaged, or of another task or key; or the key is none.
+        InvalidInputError: The folder is in use, damaged or belongs to another task or key, or the key is
+            invalid.
     """
     try:
         validator = derive_address(private_key)
@@ -42,7 +49,7 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
 
 
 class WatchFolder:
-    """Made by ``open_folder``. ``verdicts`` are those that stand."""
+    """An open state folder; use ``open_folder``. ``verdicts`` maps the current verdicts to their files."""
 
     def __init__(self, path: Path, new: Status, private_key: str) -> None:
         self._path = path
@@ -62,30 +69,30 @@ class WatchFolder:
                 raise InvalidInputError(f"{path} is the folder of another {name}: take a new one")
 
     def save_status(self) -> None:
-        """Write the status, and the metrics that follow from it."""
+        """Write ``status.json`` and ``metrics.prom``."""
         atomic_write(self._path / "status.json", self.status.model_dump_json(indent=2).encode())
         atomic_write(self._path / "metrics.prom", self.status.metrics().encode())
 
     def signed_before(self, verdict: SignedVerdict) -> SignedVerdict | None:
-        """What was signed of the same round and block, withdrawn or not. Raises BadInput: it is damaged."""
+        """Return the verdict signed earlier for the same round and block, even if withdrawn, or None."""
         files = (self._file(name, verdict) for name in ("verdicts", "withdrawn"))
         return next((SignedVerdict.read(file) for file in files if file.exists()), None)
 
     def sign(self, verdict: SignedVerdict) -> None:
-        """Sign a verdict and let it stand."""
+        """Sign a verdict and store it among the current ones."""
         file = self._file("verdicts", verdict)
         atomic_write(file, verdict.to_file(self._private_key))
         self.verdicts[verdict] = file
         self._file("withdrawn", verdict).unlink(missing_ok=True)
 
     def require_room(self) -> None:
-        """Raises BadInput: no more verdicts may be withdrawn."""
+        """Raise ``InvalidInputError`` if the folder of withdrawn verdicts is full."""
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
             raise InvalidInputError(f"{withdrawn} is full: ask another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:
-        """Put aside a verdict whose block has left the chain."""
+        """Move a verdict whose block was reorganised out of the chain to the withdrawn ones."""
         self.verdicts.pop(verdict).replace(self._file("withdrawn", verdict))
 
     def _file(self, name: str, verdict: SignedVerdict) -> Path:

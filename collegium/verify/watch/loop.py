@@ -1,4 +1,4 @@
-"""A watcher's life: check, wait, check again."""
+"""The watcher's main loop."""
 
 import time
 from collections.abc import Callable
@@ -22,7 +22,18 @@ def run_watch_loop(
     exit_on_wrong: bool,
     wait: Callable[[float], None] = time.sleep,
 ) -> ExitCode:
-    """Check for ever, unless one of the two flags ends it. Raises OSError: the folder failed."""
+    """Run checks at intervals, and return an exit code if one of the flags ends the loop.
+
+    Args:
+        watcher: Performs the checks.
+        interval_s: The time between checks. It backs off to eight times this while checks fail.
+        once: Stop after one check.
+        exit_on_wrong: Stop at a wrong fact.
+        wait: The function that sleeps.
+
+    Raises:
+        OSError: The state folder cannot be written.
+    """
     status = watcher.status
     log(f"watching task {status.task} as {status.validator}")
     failures = 0
@@ -36,11 +47,11 @@ def run_watch_loop(
                 f"ok: {status.verified_rounds} closed rounds" if status.ok else f"no verdict: {status.outage}"
             )
             return ExitCode.OK if status.ok else ExitCode.NO_VERDICT
-        # In trouble every check reads all events, and may fetch a bad artifact again.
+        # Back off: a failing check reads all events, and may download a bad artifact again.
         failures = 0 if status.ok else failures + 1
         wait(backoff_delay_s(failures + 1, interval_s, _MAX_INTERVALS * interval_s))
 
 
 def log(line: str) -> None:
-    """Print one line with the time."""
+    """Print one line with a UTC timestamp."""
     typer.echo(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {sanitize_line(line)}")

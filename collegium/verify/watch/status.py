@@ -1,4 +1,4 @@
-"""What a watcher knows between two checks, the alerts that follow from a change of it, and its metrics."""
+"""The watcher's persistent status, the alerts that its changes cause, and its Prometheus metrics."""
 
 from typing import Literal
 
@@ -11,7 +11,7 @@ AlertKind = Literal["wrong", "outage", "reorganisation", "ok"]
 
 
 class Alert(BaseModel):
-    """Something that a person should hear of."""
+    """A notification for the validator's operator."""
 
     kind: AlertKind
     time_unix_s: int
@@ -19,7 +19,10 @@ class Alert(BaseModel):
 
 
 class Status(BaseModel):
-    """A wrong fact and an outage are kept apart: whoever is caught must not end the alarm by going silent."""
+    """The watcher's state between checks.
+
+    ``wrong`` and ``outage`` are separate, so that a liar cannot clear the alarm by going offline.
+    """
 
     model_config = ConfigDict(extra="forbid")
 
@@ -37,11 +40,11 @@ class Status(BaseModel):
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong and the last check came to its end."""
+        """Whether nothing is wrong and the last check completed."""
         return self.wrong is None and self.outage is None
 
     def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:
-        """Take what a check found; what is new in it is queued and returned."""
+        """Record a check's outcome, and queue and return alerts for whatever changed."""
         alerts = []
         if wrong is not None and wrong != self.wrong:
             alerts.append(self.alert("wrong", f"{wrong.message}; suspect {wrong.suspect.advice}"))
@@ -53,15 +56,15 @@ class Status(BaseModel):
         return alerts
 
     def alert(self, kind: AlertKind, text: str) -> Alert:
-        """Queue an alert. Of each kind only the newest waits, so that no flood pushes out another kind."""
-        # Chat programs make links and mentions of what an endpoint puts between < and >.
+        """Queue an alert. Only the newest of each kind is kept, so a flood cannot displace other kinds."""
+        # Chat programs turn text between < and > into links and mentions, and an endpoint may supply text.
         text = sanitize_line(truncate_middle(text)).replace("<", "‹")
         alert = Alert(kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}")
         self.unsent = [*(each for each in self.unsent if each.kind != kind), alert]
         return alert
 
     def metrics(self) -> str:
-        """All of it in Prometheus' text format."""
+        """Return the status in the Prometheus text format."""
         labels = f'chain="{self.chain}",contract="{self.contract}",task="{self.task}"'
         lines = ["# TYPE collegium_verify_wrong gauge"]
         for suspect in Suspect:

@@ -1,7 +1,7 @@
-"""One check of a watcher: verify if there is news, sign what is certain, and alert.
+"""One check of the watcher: verify if something changed, sign what is certain, and send alerts.
 
-It knows a task only by its ``Verdict`` and by how many rounds are closed, and nothing of how a round is
-settled. It is handed the time.
+The watcher sees a task only through its ``Verdict`` and its number of closed rounds. It knows nothing of how
+a round is settled, and the caller supplies the time.
 """
 
 from collections.abc import Callable, Sequence
@@ -23,12 +23,18 @@ from contracts.protocol.deployment import Deployment
 from contracts.sanitize import sanitize_line, truncate_middle
 
 REVERIFY_INTERVAL_S = 3600
-"""Also where no round has closed: money moves between rounds, and the count of rounds may be a lie."""
+"""Verify again even if no round has closed: payments happen between rounds, and the count may be a lie."""
 
 
 @dataclass(frozen=True)
 class WatchConfig:
-    """What a watcher verifies, and how patient it is."""
+    """What a watcher verifies, and its time limits.
+
+    Attributes:
+        confirmations: How many of the latest blocks are ignored.
+        stale_s: The age of the latest confirmed block that counts as an outage.
+        timeout_s: The time limit of one check.
+    """
 
     rpc_urls: Sequence[str]
     source: ArtifactSource
@@ -41,7 +47,14 @@ class WatchConfig:
 
 
 class Watcher:
-    """Watches one task; ``log`` takes a line for each thing that happens."""
+    """Verifies one task repeatedly.
+
+    Args:
+        config: What to verify.
+        folder: Holds verdicts, status and cache.
+        webhook: Where alerts are sent, if anywhere.
+        log: Receives one line per notable event.
+    """
 
     def __init__(
         self, config: WatchConfig, folder: WatchFolder, webhook: Webhook | None, log: Callable[[str], None]
@@ -55,7 +68,7 @@ class Watcher:
         self.status = folder.status
 
     def check(self, now_unix_s: int) -> None:
-        """Bring verdicts and status up to date, in the main thread. Raises OSError: the folder failed."""
+        """Update verdicts and status. Must run in the main thread. Raises ``OSError`` if the folder fails."""
         status = self.status
         status.checked_unix_s = now_unix_s
         wrong, outage = status.wrong, None
@@ -64,7 +77,7 @@ class Watcher:
                 verdict = self._verify_if_changed(now_unix_s)
             if verdict is not None:
                 wrong = verdict.wrong or wrong
-                # Any other wrong fact is about this validator's own sources, and says nothing of a round.
+                # Any other mismatch concerns this validator's own sources and says nothing about a round.
                 if verdict.wrong is None or verdict.wrong.suspect is Suspect.NODE:
                     self._publish(self._to_sign(verdict))
                 wrong, self._verified_unix_s = verdict.wrong, now_unix_s
@@ -85,7 +98,7 @@ class Watcher:
         self._report(wrong, outage)
 
     def _verify_if_changed(self, now_unix_s: int) -> Verdict | None:
-        """None if nothing is new. Raises ChainError, VerificationError."""
+        """Return a new verdict, or None if nothing changed since the last one."""
         config = self._config
         endpoints = CrossCheckedChain(config.rpc_urls, config.deployment, config.confirmations)
         self.status.block_time_unix_s = endpoints.block_time_unix_s
@@ -97,7 +110,7 @@ class Watcher:
             )
         since = self._verified_unix_s
         is_recent = since is not None and 0 <= now_unix_s - since < REVERIFY_INTERVAL_S
-        # Asked in any case: contracts that are not yet confirmed fail here, and are not called wrong.
+        # Always query first, so that unconfirmed contracts cause an outage here rather than a wrong fact.
         if endpoints.is_last_closed(config.task, last) and is_recent and self.status.ok:
             return None
         cache = self._folder.cache
@@ -111,7 +124,7 @@ class Watcher:
         return verdict
 
     def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
-        """The closed rounds that agree, and the one in which nodes signed what cannot be right."""
+        """Return verdicts for the verified closed rounds, and for the round in which nodes signed an error."""
         agreed, doubted = range(1, len(verdict.rounds) + 1), self._doubted(verdict)
         closed_rounds = [
             SignedVerdict(
@@ -125,21 +138,21 @@ class Watcher:
             for closed in verdict.checkpoints
             if closed.round in agreed or (verdict.wrong and verdict.wrong.round == closed.round)
         ]
-        # A doubt is no reorganisation: what was signed before it stands.
+        # Doubt is not a reorganisation, so verdicts signed earlier remain valid.
         return [each for each in closed_rounds if each.round not in doubted or each in self._folder.verdicts]
 
     def _doubted(self, verdict: Verdict) -> range:
-        """The rounds whose model rests on the word of a single endpoint that it hides no attestation."""
+        """Return the rounds whose model is right only if the single endpoint hides no attestation."""
         if not verdict.unconfirmed_rounds or len(set(self._config.rpc_urls)) > 1:
             return range(0)
         return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
 
     def _publish(self, verdicts: list[SignedVerdict]) -> None:
-        """Let these verdicts stand, and no others.
+        """Sign the new verdicts among these, and withdraw all that are not among them.
 
         Raises:
-            Disagreement: something else was signed of the same block before.
-            BadInput: the folder is full or damaged.
+            MismatchError: A different verdict was signed for the same block before.
+            InvalidInputError: The folder is full or damaged.
         """
         folder = self._folder
         new = [each for each in verdicts if each not in folder.verdicts]
@@ -158,7 +171,7 @@ class Watcher:
             rounds = ", ".join(map(str, sorted(each.round for each in gone)))
             text = f"the endpoint shows another history; withdrawn are the verdicts on round {rounds}"
             self._log(self.status.alert("reorganisation", text).text)
-            # First the alert: after the files have moved, a restart would not know of it.
+            # Save the alert first: after the files have moved, a restart could not detect the reorganisation.
             folder.save_status()
             for verdict in gone:
                 folder.withdraw(verdict)

@@ -1,4 +1,4 @@
-"""Sends a watcher's alerts to an address of the validator's choice."""
+"""Sends the watcher's alerts to a webhook."""
 
 import httpx
 
@@ -11,10 +11,10 @@ _TIMEOUT_S = 10.0
 
 
 class Webhook:
-    """An address that takes JSON by POST. It may hold a secret, so no message repeats it.
+    """A URL that receives alerts as JSON by POST. It may contain a secret, so no message shows it.
 
     Raises:
-        BadInput: it is no http(s) address.
+        InvalidInputError: It is not an http(s) URL.
     """
 
     def __init__(self, url: str) -> None:
@@ -26,7 +26,7 @@ class Webhook:
             raise InvalidInputError("--webhook-url is no http(s) address")
 
     def send(self, status: Status) -> str | None:
-        """Send the waiting alerts in order and take them off the queue; returns why some remain."""
+        """Send and dequeue the pending alerts in order. Return the reason for a failure, or None."""
         subject = status.model_dump(include={"chain", "contract", "task", "validator"})
         while status.unsent:
             body = subject | status.unsent[0].model_dump()
