@@ -132,7 +132,7 @@ class BucketArtifactStore(ArtifactStore):
             return UploadProgress(reached, is_complete=True, is_new=self._publish(digest, file))
 
     def size_bytes(self, digest: str) -> int:
-        """The artifact's size. Raises NotFound."""
+        """The artifact's size. Raises NotFoundError."""
         with suppress(NotFoundError, DigestMismatchError):
             return int(
                 self._ask("head_object", Key=f"stored/{receiving.require_name(digest)}")["ContentLength"]
@@ -142,7 +142,7 @@ class BucketArtifactStore(ArtifactStore):
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The bytes in order, from ``start`` to ``stop``. Raises NotFound, before the first chunk."""
+        """The bytes in order, from ``start`` to ``stop``. Raises NotFoundError, before the first chunk."""
         size_bytes = self.size_bytes(digest)
         return self._read(f"stored/{digest}", range(size_bytes)[start:stop])
 

@@ -24,7 +24,7 @@ class Downloads:
         """Yield an empty piece once the download has a slot, then ``pieces``; closing frees the slot.
 
         Raises:
-            TooManyRequests: The principal has reached its limit of concurrent downloads.
+            TooManyRequestsError: The principal has reached its limit of concurrent downloads.
         """
         account, most = principal.account, MAX_OF_ONE[principal.role]
         with self._lock:

@@ -84,13 +84,13 @@ class FolderArtifactStore(ArtifactStore):
         return UploadProgress(piece.total_bytes, is_complete=True, is_new=is_new)
 
     def size_bytes(self, digest: str) -> int:
-        """The artifact's size. Raises NotFound."""
+        """The artifact's size. Raises NotFoundError."""
         with suppress(FileNotFoundError, DigestMismatchError):
             return self._path(digest).stat().st_size
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The bytes in order, from ``start`` to ``stop``. Raises NotFound, before the first chunk."""
+        """The bytes in order, from ``start`` to ``stop``. Raises NotFoundError, before the first chunk."""
         size_bytes = self.size_bytes(digest)
         return self._read_chunks(digest, start, size_bytes if stop is None else min(stop, size_bytes))
 

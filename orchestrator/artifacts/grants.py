@@ -44,9 +44,9 @@ class Grants:
         Like all of that node's tokens, it does not authenticate.
 
         Raises:
-            NotFound: the chain has no such round.
-            Conflict: it is closed.
-            NotAllowed: it has not drawn the node.
+            NotFoundError: the chain has no such round.
+            ConflictError: it is closed.
+            NotAllowedError: it has not drawn the node.
         """
         with self.database.read() as unit:
             state, terms = require_round(unit, task, round_number), require_task(unit, task).terms
@@ -77,8 +77,8 @@ class Grants:
         """Count a file against a node's grant, before any of it is stored.
 
         Raises:
-            NotAllowed: the token is no proposer's grant, or the node has begun its files for the round.
-            TooLarge: the file is larger than an adapter, or does not say how large it is.
+            NotAllowedError: the token is no proposer's grant, or the node has begun its files for the round.
+            TooLargeError: the file is larger than an adapter, or does not say how large it is.
         """
         with self.database.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))

@@ -62,7 +62,7 @@ class ArtifactStore(Protocol):
 
         Raises:
             DigestMismatchError: the bytes have another digest, or the name is none; nothing is stored.
-            TooLarge: more bytes than the limit; nothing is stored.
+            TooLargeError: more bytes than the limit; nothing is stored.
             StorageFull: there is no room for them; nothing is stored.
         """
 
@@ -74,10 +74,10 @@ class ArtifactStore(Protocol):
         What arrived of a piece is kept when its source fails, so that the upload can go on from there.
 
         Raises:
-            Conflict: the piece does not begin where the upload stands, another is on its way, or the
+            ConflictError: the piece does not begin where the upload stands, another is on its way, or the
                 uploader has begun too many uploads; nothing is added.
             WrongPieceLength: more bytes than the piece said; what was sent so far is forgotten.
-            DigestMismatchError, TooLarge, StorageFull: as ``put``; what was sent so far is
+            DigestMismatchError, TooLargeError, StorageFull: as ``put``; what was sent so far is
                 forgotten.
         """
 
@@ -85,14 +85,14 @@ class ArtifactStore(Protocol):
         """The artifact's size.
 
         Raises:
-            NotFound: it is not stored.
+            NotFoundError: it is not stored.
         """
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The artifact's bytes in order, from ``start`` to ``stop``; NotFound before the first chunk."""
+        """The artifact's bytes in order, from ``start`` to ``stop``; NotFoundError before the first chunk."""
 
     def read(self, digest: str, limit_bytes: int) -> bytes:
-        """The whole artifact. Raises NotFound, or TooLarge when it is larger than the limit."""
+        """The whole artifact. Raises NotFoundError, or TooLargeError when it is larger than the limit."""
         if (size_bytes := self.size_bytes(digest)) > limit_bytes:
             raise TooLargeError(
                 f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected"

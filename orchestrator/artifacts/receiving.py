@@ -28,7 +28,7 @@ def receive(
     """Write an artifact or a piece, and bring it to the disk; also what came before its source failed.
 
     Raises:
-        TooLarge, WrongPieceLength, StorageFull, Unavailable: and whatever the source raises.
+        TooLargeError, WrongPieceLength, StorageFull, Unavailable: and whatever the source raises.
     """
     written_bytes = checked_bytes = 0
     try:
@@ -50,7 +50,7 @@ def receive(
 
 
 def require_size(size_bytes: int, space: Space) -> None:
-    """Raises TooLarge where no artifact may have so many bytes."""
+    """Raises TooLargeError where no artifact may have so many bytes."""
     if size_bytes > space.limit_bytes:
         raise TooLargeError(f"an artifact has at most {space.limit_bytes} bytes")
 
@@ -75,7 +75,7 @@ def require_digest(sha256: "hashlib._Hash", digest: str) -> None:
 
 
 def require_offset(begins_at: int | None, offset_bytes: int) -> None:
-    """Raises Conflict for a piece that does not begin where its upload stands."""
+    """Raises ConflictError for a piece that does not begin where its upload stands."""
     if begins_at not in (None, offset_bytes):
         raise ConflictError(
             f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset"
@@ -83,7 +83,7 @@ def require_offset(begins_at: int | None, offset_bytes: int) -> None:
 
 
 def require_few_uploads(others: int) -> None:
-    """Raises Conflict for an uploader who has so many other uploads that are unfinished."""
+    """Raises ConflictError for an uploader who has so many other uploads that are unfinished."""
     if others >= MAX_PARTS:
         raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 

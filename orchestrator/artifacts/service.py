@@ -36,7 +36,7 @@ class ArtifactService:
         """Store bytes under their digest; True when they are new.
 
         Raises:
-            TooManyRequests: the caller has stored all that it may today.
+            TooManyRequestsError: the caller has stored all that it may today.
             OrchestratorError: as ``Grants.require`` and ``ArtifactStore.put``.
         """
         self._require_allowance(principal, digest, length_bytes)
@@ -82,8 +82,8 @@ class ArtifactService:
         """An artifact's size, for whoever may read it.
 
         Raises:
-            NotAllowed: the chain has not made it public, and the caller is no coordinator.
-            NotFound: it is not stored.
+            NotAllowedError: the chain has not made it public, and the caller is no coordinator.
+            NotFoundError: it is not stored.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:

@@ -43,9 +43,9 @@ class Uploads:
         """What ``work`` makes of the body, in a thread of its own.
 
         Raises:
-            TooManyRequests: too many bodies of the principal are on their way already.
-            Unavailable: too many bodies are on their way already.
-            TooSlow: the body stopped coming, or trickles.
+            TooManyRequestsError: too many bodies of the principal are on their way already.
+            UnavailableError: too many bodies are on their way already.
+            RequestTimeoutError: the body stopped coming, or trickles.
             ClientDisconnect: the client is gone.
         """
         shares = principal.node is None

@@ -40,7 +40,7 @@ class UsageRepository(Repository):
 
 
 def require_within(used: int, most: int | None, what: str, now_unix_s: int) -> None:
-    """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequests."""
+    """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequestsError."""
     if most is not None and used > most:
         message = f"you may {what.format(f'{most:,}')} in a day"
         raise TooManyRequestsError(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")

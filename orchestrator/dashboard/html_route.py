@@ -114,7 +114,7 @@ class HtmlRoute(APIRoute):
 def _place(
     request: Request, services: Services, session: Principal | None, work: AnonymousWork
 ) -> AbstractAsyncContextManager[None]:
-    """Where the request is answered. Raises TooManyRequests."""
+    """Where the request is answered. Raises TooManyRequestsError."""
     if session is None or work != "request":
         return services[RequestSlots].for_anonymous(get_client_address(request), work)
     services[Throttle].check_request(session)
@@ -122,7 +122,7 @@ def _place(
 
 
 async def _form(request: Request) -> QueryParams:
-    """The fields of a form. Raises TooLarge, TooSlow."""
+    """The fields of a form. Raises TooLargeError, RequestTimeoutError."""
     if request.method in _READING:
         return QueryParams()
     is_sign_in = request.url.path.startswith("/log")

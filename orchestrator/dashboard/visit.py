@@ -114,7 +114,7 @@ async def _visit(request: Request, services: ServicesOfApp) -> Visit:
 
 
 Visitor = Annotated[Visit, Depends(_visit)]
-"""Raises Unauthenticated, NotAllowed."""
+"""Raises Unauthenticated, NotAllowedError."""
 
 
 def form_at(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:

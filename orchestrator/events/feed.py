@@ -100,8 +100,8 @@ class EventFeed:
         Later empty batches are heartbeats.
 
         Raises:
-            TooManyRequests: The principal has reached its limit of streams.
-            Unavailable: The limit on all streams together is reached.
+            TooManyRequestsError: The principal has reached its limit of streams.
+            UnavailableError: The limit on all streams together is reached.
         """
         # No await between the check and the count, or concurrent requests would all pass the check.
         self._require_room(principal)

@@ -41,8 +41,8 @@ class NodeSignInService:
         """What the node's signing key is to sign within five minutes.
 
         Raises:
-            NotFound: the node was never admitted.
-            NotAllowed: it was dismissed.
+            NotFoundError: the node was never admitted.
+            NotAllowedError: it was dismissed.
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
         with self.database.read() as unit:
@@ -56,10 +56,10 @@ class NodeSignInService:
         """A token for the signed challenge of that nonce, which is used up by it.
 
         Raises:
-            Unauthenticated: the challenge is not the hub's, was used or is too old, or neither the signing
+            UnauthenticatedError: the challenge is not the hub's, was used or is too old, or neither the signing
                 key nor, where that is a contract, the contract signed.
-            NotAllowed: the node was dismissed.
-            TooManyRequests, Unavailable: as ``SignatureService.settle``.
+            NotAllowedError: the node was dismissed.
+            TooManyRequestsError, Unavailable: as ``SignatureService.settle``.
         """
         parsed = read_nonce(self._key, nonce)
         if parsed is None or self.clock.now_unix_s() >= parsed.expires_unix_s:

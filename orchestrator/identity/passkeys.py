@@ -66,7 +66,7 @@ class PasskeyService:
         return False
 
     def begin_adding(self, session: Principal) -> Any:
-        """What a browser makes a passkey with. Raises NotAllowed."""
+        """What a browser makes a passkey with. Raises NotAllowedError."""
         with self.database.read() as unit:
             user = self._owner(unit, session)
         options = webauthn.generate_registration_options(
@@ -86,7 +86,7 @@ class PasskeyService:
         return json.loads(webauthn.options_to_json(options))
 
     def add(self, session: Principal, response: str, name: str) -> None:
-        """Keep the passkey that a browser has made. Raises NotAllowed, UnprocessableError, Conflict."""
+        """Keep the passkey that a browser has made. Raises NotAllowedError, UnprocessableError, ConflictError."""
         try:
             credential = parse_registration_credential_json(response)
             challenge = self._verify_challenge(credential.response.client_data_json, session.user or _ANYBODY)

@@ -84,7 +84,7 @@ def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
     """Refuse a new credential for a dismissed network.
 
     Raises:
-        NotAllowed: The council has dismissed the node (code ``node_dismissed``).
+        NotAllowedError: The council has dismissed the node (code ``node_dismissed``).
     """
     state = None if node is None else unit[ProjectionRepository].node(node)
     if state is not None and not state.admitted:
@@ -101,7 +101,7 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
     that was authenticated just before a revocation cannot leave a credential behind.
 
     Raises:
-        Unauthenticated: The caller's own credential is no longer valid.
+        UnauthenticatedError: The caller's own credential is no longer valid.
     """
     sources: list[Issuer | None] = []
     if caller.session is not None:

@@ -36,8 +36,8 @@ class SessionService:
         """Open a session and return its secret, which goes into the cookie and nowhere else.
 
         Raises:
-            Unauthenticated: The credential that the holder presented has just been revoked.
-            NotAllowed: The holder's network is dismissed.
+            UnauthenticatedError: The credential that the holder presented has just been revoked.
+            NotAllowedError: The holder's network is dismissed.
         """
         secret, now_unix_s = secrets.token_urlsafe(32), self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -56,7 +56,7 @@ class SessionService:
         """Return whom a ticket would sign in, without consuming it.
 
         Raises:
-            Unauthenticated: The ticket is unknown, used, expired or revoked.
+            UnauthenticatedError: The ticket is unknown, used, expired or revoked.
         """
         with self.database.read() as unit:
             return _holder(self._load_ticket(unit, ticket))
@@ -112,7 +112,7 @@ class SessionService:
         return page.map(lambda record: SessionResponse.from_source(record, session=record.id))
 
     def end(self, session: int) -> None:
-        """Revoke a session and every credential that was created in it. Raises NotFound."""
+        """Revoke a session and every credential that was created in it. Raises NotFoundError."""
         with self.database.write() as unit:
             record = unit.get(SessionRecord, session)
             if record is None or record.kind != "session":
@@ -129,7 +129,7 @@ def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequ
     """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
 
     Raises:
-        NotAllowed: The holder's network is dismissed.
+        NotAllowedError: The holder's network is dismissed.
     """
     revocation.require_not_dismissed(unit, holder.node)
     ticket = secrets.token_urlsafe(32)

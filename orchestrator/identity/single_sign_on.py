@@ -59,7 +59,7 @@ class RoleMap:
         return cls(tuple((value, _grant(text)) for value, text in mapping.items()))
 
     def grant_for(self, identity: OidcIdentity) -> RoleGrant:
-        """The user's role. Raises NotAllowed without one."""
+        """The user's role. Raises NotAllowedError without one."""
         for value, grant in self.grants:
             if value in identity.values:
                 return grant

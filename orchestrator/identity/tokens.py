@@ -94,11 +94,11 @@ class TokenService:
         """A new token in the name of ``caller``.
 
         Raises:
-            NotAllowed: it would have more rights than the caller, outlive an operator's own token, or belong
+            NotAllowedError: it would have more rights than the caller, outlive an operator's own token, or belong
                 to a dismissed network.
             UnprocessableError: an operation does not exist or is not its role's; the node does not fit the role.
-            Unauthenticated: the caller's own token was revoked or replaced meanwhile.
-            Conflict: the node has as many tokens as it may.
+            UnauthenticatedError: the caller's own token was revoked or replaced meanwhile.
+            ConflictError: the node has as many tokens as it may.
         """
         permissions.require_fresh(caller, self.clock.now_unix_s())
         _validate_request(request)
@@ -131,7 +131,7 @@ class TokenService:
             return unit.page(query, TokenRecord.id, after, limit).map(_response)
 
     def current(self, caller: Principal) -> TokenResponse:
-        """The token that the caller showed. Raises NotFound when it was none."""
+        """The token that the caller showed. Raises NotFoundError when it was none."""
         with self.database.read() as unit:
             return _response(_owned(unit, caller, caller.token))
 
@@ -142,10 +142,10 @@ class TokenService:
         now on the token is also revoked with the caller.
 
         Raises:
-            NotFound: there is no such token, or none that the caller may touch.
-            NotAllowed: it has more rights than the caller or outlives an operator's own, or came from
+            NotFoundError: there is no such token, or none that the caller may touch.
+            NotAllowedError: it has more rights than the caller or outlives an operator's own, or came from
                 signing in.
-            Unauthenticated: as ``create``.
+            UnauthenticatedError: as ``create``.
         """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         permissions.require_fresh(caller, self.clock.now_unix_s())
@@ -167,7 +167,7 @@ class TokenService:
         return TokenSecretResponse.from_source(_response(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
-        """Revoke a token and every credential derived from it. Raises NotFound, Unauthenticated."""
+        """Revoke a token and every credential derived from it. Raises NotFoundError, Unauthenticated."""
         with self.database.write() as unit:
             self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
@@ -282,7 +282,7 @@ def _response(record: TokenRecord) -> TokenResponse:
 def _require_within(
     caller: Principal, role: Role, node: str | None, operations: Iterable[str] | None
 ) -> None:
-    """Raises NotAllowed unless such a token has no right that the caller lacks."""
+    """Raises NotAllowedError unless such a token has no right that the caller lacks."""
     if caller.role != "admin" and (role != caller.role or node != caller.node):
         raise NotAllowedError("you can make tokens of your own role and node only")
     if caller.role == "admin" and caller.operations is None:
@@ -295,7 +295,7 @@ def _require_within(
 
 
 def _require_no_longer(caller: Principal, expires_unix_s: int) -> None:
-    """Raises NotAllowed when somebody who is no admin would get a token that outlives their own."""
+    """Raises NotAllowedError when somebody who is no admin would get a token that outlives their own."""
     if caller.role != "admin" and expires_unix_s > caller.expires_unix_s:
         raise NotAllowedError("a token that you make or replace ends with your own at the latest")
 

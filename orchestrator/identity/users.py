@@ -46,7 +46,7 @@ class UserService:
     clock: Clock
 
     def add(self, caller: Principal, request: UserCreateRequest) -> UserResponse:
-        """A new user without a passkey. Raises NotAllowed, UnprocessableError, NotFound, Conflict."""
+        """A new user without a passkey. Raises NotAllowedError, UnprocessableError, NotFoundError, ConflictError."""
         self._require_trust(caller)
         if (request.role == "operator") != (request.node is not None):
             raise UnprocessableError("an operator names a node, and nobody else names one")
@@ -68,12 +68,12 @@ class UserService:
             return unit.page(select(UserRecord), UserRecord.id, after, limit).map(_response)
 
     def get(self, user: int) -> UserResponse:
-        """One user. Raises NotFound."""
+        """One user. Raises NotFoundError."""
         with self.database.read() as unit:
             return _response(_load_user(unit, user))
 
     def remove(self, caller: Principal, user: int) -> None:
-        """Remove a user, and revoke every credential that they hold or created. Raises NotFound."""
+        """Remove a user, and revoke every credential that they hold or created. Raises NotFoundError."""
         with self.database.write() as unit:
             keep = [] if caller.user == user else revocation.load_own_sign_in(unit, caller)
             revocation.revoke(unit, _load_user(unit, user), keep=keep)
@@ -84,7 +84,7 @@ class UserService:
         All of the user's sessions end, except the caller's.
 
         Raises:
-            NotFound: There is no such passkey, or none that the caller may remove.
+            NotFoundError: There is no such passkey, or none that the caller may remove.
         """
         with self.database.write() as unit:
             record = unit.get(PasskeyRecord, passkey)
@@ -108,9 +108,9 @@ class UserService:
         The caller sees the link and could use it, so the session and the passkey are derived from the caller.
 
         Raises:
-            NotAllowed: The caller's sign-in is old, its token narrowed, or the user's network dismissed.
-            NotFound: There is no such user.
-            Conflict: The user signs in at the identity provider.
+            NotAllowedError: The caller's sign-in is old, its token narrowed, or the user's network dismissed.
+            NotFoundError: There is no such user.
+            ConflictError: The user signs in at the identity provider.
         """
         self._require_trust(caller)
         with self.database.write() as unit:
@@ -121,7 +121,7 @@ class UserService:
             return self._link(unit, record, caller.token, issuers)
 
     def create_local_link(self, name: str, *, is_new_admin: bool) -> TicketResponse:
-        """The same for whoever holds the database itself. Raises NotFound, Conflict."""
+        """The same for whoever holds the database itself. Raises NotFoundError, ConflictError."""
         with self.database.write() as unit:
             record = _named(unit, name)
             if record is None and is_new_admin:

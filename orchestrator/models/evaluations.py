@@ -25,8 +25,8 @@ class EvaluationService:
         """Store an evaluation, replacing an earlier one with the same name.
 
         Raises:
-            NotFound: The task or round does not exist.
-            Conflict: The round already has the maximum number of evaluations.
+            NotFoundError: The task or round does not exist.
+            ConflictError: The round already has the maximum number of evaluations.
         """
         with self.database.write() as unit:
             require_task(unit, record.task)

@@ -64,7 +64,7 @@ def load_models(unit: UnitOfWork, digests: Collection[str]) -> list[ModelRespons
     """Return the models with these digests, oldest first. Runs one query per digest.
 
     Raises:
-        NotFound: A digest is not the result of a final round.
+        NotFoundError: A digest is not the result of a final round.
     """
     states = sorted(
         (_final_round(unit, digest) for digest in digests), key=lambda each: (each.task, each.round)
@@ -93,7 +93,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
         digest: The model's adapter digest.
 
     Raises:
-        NotFound: No final round produced this model.
+        NotFoundError: No final round produced this model.
         UnprocessableError: The task spec is not stored.
     """
     projection, evaluations = unit[ProjectionRepository], unit[EvaluationRepository]

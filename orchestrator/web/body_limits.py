@@ -20,8 +20,8 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
     """The whole body.
 
     Raises:
-        TooLarge: it has more bytes than that, or says that it has, or more values than anybody needs.
-        TooSlow: it did not come in time.
+        TooLargeError: it has more bytes than that, or says that it has, or more values than anybody needs.
+        RequestTimeoutError: it did not come in time.
         ClientDisconnect: the client is gone.
     """
     length = request.headers.get("Content-Length", "")

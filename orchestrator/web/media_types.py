@@ -35,11 +35,11 @@ class JsonRequest(Request):
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
     async def body(self) -> bytes:
-        """The body. Raises TooLarge, TooSlow."""
+        """The body. Raises TooLargeError, RequestTimeoutError."""
         return await self.body_within(BODY_LIMIT_BYTES)
 
     async def body_within(self, limit_bytes: int) -> bytes:
-        """The body, if it has no more bytes than that. Raises TooLarge, TooSlow."""
+        """The body, if it has no more bytes than that. Raises TooLargeError, RequestTimeoutError."""
         if not hasattr(self, "_body"):
             self._body = await read_body(self, limit_bytes)
         return self._body

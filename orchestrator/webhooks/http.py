@@ -35,7 +35,7 @@ class HttpReceivers:
         self._resolve = resolve
 
     def check(self, url: str) -> None:
-        """Whether a webhook may go there. Raises WebhookRefused."""
+        """Whether a webhook may go there. Raises WebhookRefusedError."""
         self._target(url)
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:

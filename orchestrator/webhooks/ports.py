@@ -12,7 +12,7 @@ class WebhookReceivers(Protocol):
     """Whoever is told of what happens."""
 
     def check(self, url: str) -> None:
-        """Whether a webhook may go there. Raises WebhookRefused."""
+        """Whether a webhook may go there. Raises WebhookRefusedError."""
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
         """The status of the receiver's answer, whatever it is.

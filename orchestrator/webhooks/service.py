@@ -58,8 +58,8 @@ class WebhookService:
         It is deleted when the caller's credential is revoked.
 
         Raises:
-            Unavailable: this hub has no key for webhooks.
-            WebhookRefused: the address is not a public one over HTTPS.
+            UnavailableError: this hub has no key for webhooks.
+            WebhookRefusedError: the address is not a public one over HTTPS.
             UnprocessableError: a kind is none, or there are too many webhooks.
         """
         if self.key is None:
@@ -100,19 +100,19 @@ class WebhookService:
             ]
 
     def remove(self, subscription: int) -> None:
-        """Forget a subscription and its deliveries. Raises NotFound."""
+        """Forget a subscription and its deliveries. Raises NotFoundError."""
         with self.database.write() as unit:
             unit.delete(_subscription(unit, subscription))
 
     def try_out(self, subscription: int) -> None:
-        """Have one receiver told of an event that means nothing. Raises NotFound."""
+        """Have one receiver told of an event that means nothing. Raises NotFoundError."""
         with self.database.write() as unit:
             told = Announcement(TRIED, facts={"webhook": _subscription(unit, subscription).id})
             unit[StreamRepository].append(told, self.clock.now_unix_s())
             unit.note_change()
 
     def deliveries(self, subscription: int, after: Key | None, limit: int) -> Page[Delivery]:
-        """A subscription's deliveries, newest first. Raises NotFound."""
+        """A subscription's deliveries, newest first. Raises NotFoundError."""
         before = NEWEST if after is None else int(after[0])
         query = select(Delivery).filter_by(subscription=subscription).where(Delivery.id < before)
         with self.database.read() as unit:
@@ -121,7 +121,7 @@ class WebhookService:
         return Page.from_rows(found, limit, lambda delivery: (delivery.id,))
 
     def replay(self, subscription: int, delivery: int) -> Delivery:
-        """Deliver once more, under the same message id, whatever became of it. Raises NotFound."""
+        """Deliver once more, under the same message id, whatever became of it. Raises NotFoundError."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             found = unit.get(Delivery, delivery)

@@ -88,7 +88,6 @@ class Worker:
     maintenance: Callable[[], None] | None = None
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
-    _is_standby: bool = False
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
@@ -133,8 +132,8 @@ class Worker:
         Raises:
             LeaseLostError: Another worker took the lease meanwhile; nothing was written after that.
         """
-        self._is_standby = self.lease is not None and not self.lease.hold()
-        if self._is_standby:
+        is_standby = self.lease is not None and not self.lease.hold()
+        if is_standby:
             return False
         if self.maintenance is not None:
             self.maintenance()

@@ -27,8 +27,8 @@ def check_call(unit: UnitOfWork, call: GovernanceCall, now_unix_s: int) -> None:
         now_unix_s: Current chain time.
 
     Raises:
-        NotFound: The node, task, round or fine does not exist.
-        Conflict: The current state does not allow the call.
+        NotFoundError: The node, task, round or fine does not exist.
+        ConflictError: The current state does not allow the call.
     """
     match call:
         case Admit():

@@ -133,7 +133,7 @@ class GovernanceActionService:
         """Create an action for a call, or return an identical one that is pending or in effect.
 
         Raises:
-            Conflict: A different action on the same node or spec is pending.
+            ConflictError: A different action on the same node or spec is pending.
         """
         last = self._latest_by_topic(unit, derive_topic(call))
         is_open = last is not None and last.status in ("waiting", "sending")
@@ -150,7 +150,7 @@ class GovernanceActionService:
         """Draft a node's dismissal and return the action's digest, or None if the node is not admitted.
 
         Raises:
-            Conflict: The node's admission is still pending.
+            ConflictError: The node's admission is still pending.
         """
         known, last = unit[ProjectionRepository].node(node), self._latest_by_topic(unit, node)
         if last is not None and last.status in ("waiting", "sending"):
@@ -166,7 +166,7 @@ class GovernanceActionService:
             name: New display name.
 
         Raises:
-            Conflict: Another node uses the name.
+            ConflictError: Another node uses the name.
         """
         if unit[NameRepository].names().get(node) != name:
             self.free_name(unit, name)
@@ -191,8 +191,8 @@ class GovernanceActionService:
             signature: The member's signature, as hex.
 
         Raises:
-            NotFound: The hub has no such action.
-            BadSignature: The signer is not a council member, or the signature is invalid.
+            NotFoundError: The hub has no such action.
+            BadSignatureError: The signer is not a council member, or the signature is invalid.
         """
         action = self.get(digest).file.action
         if member not in self.council().members:
@@ -211,10 +211,10 @@ class GovernanceActionService:
             is_admin: Whether the caller is an admin, who may add an unsigned action.
 
         Raises:
-            BadSignature: A member's signature is invalid.
-            NotAllowed: The action is new and unsigned, and the caller is not an admin.
-            TooManyRequests: Too many wallet signatures are being checked.
-            Unavailable: A member's contract wallet cannot be queried.
+            BadSignatureError: A member's signature is invalid.
+            NotAllowedError: The action is new and unsigned, and the caller is not an admin.
+            TooManyRequestsError: Too many wallet signatures are being checked.
+            UnavailableError: A member's contract wallet cannot be queried.
         """
         digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)
@@ -236,8 +236,8 @@ class GovernanceActionService:
         """Delete an action from the hub. Copies of its signatures stay valid.
 
         Raises:
-            NotFound: The hub has no such action.
-            Conflict: The action is being sent, or has been executed.
+            NotFoundError: The hub has no such action.
+            ConflictError: The action is being sent, or has been executed.
         """
         with self.database.write() as unit:
             if self._response(unit, digest).status in ("sending", "executed"):

@@ -72,7 +72,7 @@ class DraftService:
 
         Raises:
             UnprocessableError: The spec or its initial adapter is missing or invalid.
-            Conflict: The hub already has the maximum number of templates.
+            ConflictError: The hub already has the maximum number of templates.
         """
         spec = stored_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
@@ -136,7 +136,7 @@ class DraftService:
         """Return a draft that repeats a task, optionally starting from the model `start_from`.
 
         Raises:
-            NotFound: The task does not exist.
+            NotFoundError: The task does not exist.
             UnprocessableError: Its spec is not stored.
         """
         with self.database.read() as unit:

@@ -21,9 +21,9 @@ def check_invite(invite: InviteRecord | None, now_unix_s: int) -> InviteRecord:
     """Return the invite if it can be used now.
 
     Raises:
-        Unauthenticated: The invite is unknown.
-        Conflict: It has already been used.
-        NotAllowed: It has expired.
+        UnauthenticatedError: The invite is unknown.
+        ConflictError: It has already been used.
+        NotAllowedError: It has expired.
     """
     if invite is None:
         raise UnauthenticatedError(
@@ -61,7 +61,7 @@ def check_statement(
     Raises:
         UnprocessableError: The statement names another network or invite.
         UnprovenSignature: The signature is not the node's.
-        Conflict: A pending or approved enrolment has the same name, key or certificate.
+        ConflictError: A pending or approved enrolment has the same name, key or certificate.
     """
     if statement.invite != invite.digest:
         raise UnprocessableError("the statement was signed for another invite", code="foreign_invite")

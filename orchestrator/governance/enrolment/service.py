@@ -68,7 +68,7 @@ class EnrolmentService:
             ttl_s: Seconds until the invite expires.
 
         Raises:
-            Conflict: A node already has this name.
+            ConflictError: A node already has this name.
         """
         secret = _PREFIX + secrets.token_urlsafe(_SECRET_BYTES)
         now_unix_s = self.clock.now_unix_s()
@@ -140,9 +140,9 @@ class EnrolmentService:
             check_number: The number that the network read out, to compare with its statement.
 
         Raises:
-            NotFound: The enrolment does not exist.
+            NotFoundError: The enrolment does not exist.
             WrongCheckNumberError: The check number does not match.
-            Conflict: The enrolment was refused, the node was admitted with other keys, or its name is taken.
+            ConflictError: The enrolment was refused, the node was admitted with other keys, or its name is taken.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
@@ -161,8 +161,8 @@ class EnrolmentService:
         """Release the network's name and keys, and draft the dismissal of its node.
 
         Raises:
-            NotFound: The enrolment does not exist.
-            Conflict: It was never approved, or its admission is still pending.
+            NotFoundError: The enrolment does not exist.
+            ConflictError: It was never approved, or its admission is still pending.
         """
         with self.database.write() as unit:
             record = _record(unit, enrolment)
@@ -180,8 +180,8 @@ class EnrolmentService:
         """Refuse an enrolment. The network can apply again with the same keys and a new invite.
 
         Raises:
-            NotFound: The enrolment does not exist.
-            Conflict: It has already been decided.
+            NotFoundError: The enrolment does not exist.
+            ConflictError: It has already been decided.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:

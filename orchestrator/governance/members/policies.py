@@ -46,8 +46,8 @@ class PolicyService:
         """Return a network's current policy.
 
         Raises:
-            NotAllowed: The caller operates another network.
-            NotFound: The node is unknown, or has no policy.
+            NotAllowedError: The caller operates another network.
+            NotFoundError: The node is unknown, or has no policy.
         """
         permissions.require_node(caller, node)
         with self.database.read() as unit:
@@ -83,8 +83,8 @@ class PolicyService:
             expected: Policy digests from the `If-Match` header, or None for no precondition.
 
         Raises:
-            NotAllowed: The caller is not the network's operator.
-            NotFound: The node was never admitted.
+            NotAllowedError: The caller is not the network's operator.
+            NotFoundError: The node was never admitted.
             UnprocessableError: The document is too large, too deeply nested, or not valid for RFC 8785.
             PreconditionFailedError: The policy has changed since the caller read it.
         """

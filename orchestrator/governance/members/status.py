@@ -37,8 +37,8 @@ class StatusService:
             status: All of its sites; sites that are left out are deleted.
 
         Raises:
-            NotAllowed: The caller is not the network's operator.
-            NotFound: The node was never admitted.
+            NotAllowedError: The caller is not the network's operator.
+            NotFoundError: The node was never admitted.
         """
         require_operator(caller, node)
         now_unix_s = self.clock.now_unix_s()
@@ -82,8 +82,8 @@ class StatusService:
             summary: The site's summary of its egress log.
 
         Raises:
-            NotAllowed: The caller is not the network's operator.
-            NotFound: The network has not reported this site.
+            NotAllowedError: The caller is not the network's operator.
+            NotFoundError: The network has not reported this site.
         """
         require_operator(caller, node)
         with self.database.write() as unit:
@@ -123,7 +123,7 @@ def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse
     """Return the privacy budget spent on a task by each network that ever approved it.
 
     Raises:
-        NotFound: The task does not exist.
+        NotFoundError: The task does not exist.
     """
     digest = require_task(unit, task).terms.spec_digest
     sites: Counter[str] = Counter()

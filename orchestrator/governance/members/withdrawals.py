@@ -47,10 +47,10 @@ class WithdrawalService:
             records: Number of withdrawn records.
 
         Raises:
-            NotAllowed: The caller is not the network's operator.
-            NotFound: The round does not exist.
+            NotAllowedError: The caller is not the network's operator.
+            NotFoundError: The round does not exist.
             UnprocessableError: The network never approved the task.
-            Conflict: The network has too many withdrawals without a remedy.
+            ConflictError: The network has too many withdrawals without a remedy.
         """
         require_operator(caller, node)
         with self.database.write() as unit:
@@ -76,7 +76,7 @@ class WithdrawalService:
             reason: The justification, if the models were kept.
 
         Raises:
-            NotFound: The withdrawal or `next_task` does not exist.
+            NotFoundError: The withdrawal or `next_task` does not exist.
             UnprocessableError: `next_task` is not a later task, or starts from an affected model.
         """
         with self.database.write() as unit:
@@ -112,7 +112,7 @@ def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> W
         node: If given, treat withdrawals of other networks as missing.
 
     Raises:
-        NotFound: There is no such withdrawal.
+        NotFoundError: There is no such withdrawal.
     """
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):

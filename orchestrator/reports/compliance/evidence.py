@@ -35,7 +35,7 @@ class EvidenceService:
         """Stream a zip file with a task's artifacts and the audit log.
 
         Raises:
-            NotFound: The task does not exist. Raised by this call, before streaming starts.
+            NotFoundError: The task does not exist. Raised by this call, before streaming starts.
         """
         with self.database.read() as unit:
             state, epochs = require_task(unit, task), select(AuditEpoch).order_by(AuditEpoch.first)

@@ -50,7 +50,7 @@ def build_processing_record(
         task: Task number.
 
     Raises:
-        NotFound: The task does not exist.
+        NotFoundError: The task does not exist.
         UnprocessableError: The task spec is not stored.
     """
     state, names = require_task(unit, task), unit[NameRepository].names()

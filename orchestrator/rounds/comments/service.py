@@ -45,9 +45,9 @@ class CommentService:
             request: The reason.
 
         Raises:
-            NotAllowed: The caller operates another network.
-            NotFound: The task or node does not exist.
-            Conflict: The network currently approves the task.
+            NotAllowedError: The caller operates another network.
+            NotFoundError: The task or node does not exist.
+            ConflictError: The network currently approves the task.
         """
         permissions.require_node(caller, node)
         with self.database.write() as unit:
@@ -70,8 +70,8 @@ class CommentService:
             request: The reason.
 
         Raises:
-            NotAllowed: The caller operates another network.
-            NotFound: The node has no fault in that round.
+            NotAllowedError: The caller operates another network.
+            NotFoundError: The node has no fault in that round.
         """
         permissions.require_node(caller, subject[2])
         with self.database.write() as unit:

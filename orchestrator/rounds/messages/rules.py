@@ -54,8 +54,8 @@ def check_round_message(
         accepted: A signature that the sender's contract wallet has already accepted (ERC-1271), if any.
 
     Raises:
-        Conflict: The round is in another phase, is past its deadline, or already has this message.
-        NotAllowed: The node was not drawn for this role.
+        ConflictError: The round is in another phase, is past its deadline, or already has this message.
+        NotAllowedError: The node was not drawn for this role.
         UnprocessableError: The digests, scores or signature are invalid.
     """
     message = call.message
@@ -135,7 +135,7 @@ def check_node_message(
 
     Raises:
         UnprocessableError: The message has expired, or its signature is invalid.
-        Conflict: Its nonce is not the node's next one.
+        ConflictError: Its nonce is not the node's next one.
     """
     message, kind = call.message, type(call.message).__name__.lower()
     if isinstance(message, Rotation):
@@ -163,7 +163,7 @@ def check_rotation(rotation: Rotation, node: NodeState) -> None:
 
     Raises:
         UnprocessableError: The key is the zero address.
-        Conflict: It is already the node's key.
+        ConflictError: It is already the node's key.
     """
     if rotation.signer == ZERO_ADDRESS:
         raise errors.UnprocessableError("the zero address cannot be a signing key")
@@ -185,7 +185,7 @@ def check_approval(
         last_policy: Policy digest of the node's previous approval of the task, if any.
 
     Raises:
-        Conflict: The task is over, the node is dismissed, or nothing would change.
+        ConflictError: The task is over, the node is dismissed, or nothing would change.
         UnprocessableError: The approval is for different terms.
     """
     if task.is_over:

@@ -81,9 +81,9 @@ class MessageService:
             The message's outbox entry.
 
         Raises:
-            NotFound: The round does not exist.
+            NotFoundError: The round does not exist.
             UnprocessableError: A proposal's adapter or report is missing or invalid.
-            Conflict: The message is for another round, or the node already sent a different one.
+            ConflictError: The message is for another round, or the node already sent a different one.
         """
         if (call.message.task, call.message.round) != (task, round_number):
             raise errors.ConflictError(
@@ -166,9 +166,9 @@ class MessageService:
         Also raises the errors of `check_node_message` and `check_approval`.
 
         Raises:
-            NotFound: The task does not exist.
-            TooManyRequests: The node has used up its daily gas allowance.
-            Conflict: A different message with the same nonce is already queued.
+            NotFoundError: The task does not exist.
+            TooManyRequestsError: The node has used up its daily gas allowance.
+            ConflictError: A different message with the same nonce is already queued.
         """
         if call.message.task != task:
             raise errors.ConflictError(
@@ -193,9 +193,9 @@ class MessageService:
             signature: An ECDSA or ERC-1271 signature, as hex.
 
         Raises:
-            NotFound: The node was never admitted.
-            TooManyRequests: Too many wallet signatures are being checked.
-            Unavailable: The node's contract wallet cannot be queried.
+            NotFoundError: The node was never admitted.
+            TooManyRequestsError: Too many wallet signatures are being checked.
+            UnavailableError: The node's contract wallet cannot be queried.
         """
         with self.database.read() as unit:
             state = require_node(unit, node)

@@ -176,7 +176,7 @@ def may(principal: Principal, operation: str) -> bool:
 
 
 def require(principal: Principal, operation: str) -> None:
-    """Raises NotAllowed, with a sentence that says what is needed, unless ``may``."""
+    """Raises NotAllowedError, with a sentence that says what is needed, unless ``may``."""
     roles = get_allowed_roles(operation)
     if principal.role not in roles:
         needed = " or ".join(roles)
@@ -186,13 +186,13 @@ def require(principal: Principal, operation: str) -> None:
 
 
 def require_node(principal: Principal, node: str) -> None:
-    """Raises NotAllowed when an operator acts for another network's node."""
+    """Raises NotAllowedError when an operator acts for another network's node."""
     if principal.role == "operator" and principal.node != node:
         raise NotAllowedError(f"you operate the node {principal.node}, not {node}")
 
 
 def require_fresh(principal: Principal, now_unix_s: int) -> None:
-    """Raises NotAllowed for a session that was opened long ago."""
+    """Raises NotAllowedError for a session that was opened long ago."""
     if not principal.is_fresh(now_unix_s):
         raise NotAllowedError("this needs a sign-in of the last half hour", code="sign_in_again")
 

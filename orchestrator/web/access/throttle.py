@@ -71,7 +71,7 @@ class Throttle:
         self._refusals = RateLimiter(AUTH_FAILURE_BURST, limits.auth_failure_interval_s)
 
     def check_request(self, principal: Principal, operation: str | None = None) -> None:
-        """Somebody known asks for something. Raises TooManyRequests.
+        """Somebody known asks for something. Raises TooManyRequestsError.
 
         What ends a token counts for the token that asks: else a thief could keep a member from it.
         """
@@ -80,7 +80,7 @@ class Throttle:
             _require(self._requests[principal.role].take(account))
 
     def check_body(self, principal: Principal, size_bytes: int) -> None:
-        """Somebody known sent a body; a large one takes as long as many requests. Raises TooManyRequests."""
+        """Somebody known sent a body; a large one takes as long as many requests. Raises TooManyRequestsError."""
         if self._requests and size_bytes >= BODY_BYTES_PER_REQUEST:
             limiter = self._requests[principal.role]
             _require(limiter.take(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST))
@@ -93,7 +93,7 @@ class Throttle:
         )
 
     def check_contract_signature(self, account: str, anonymous_address: str | None = None) -> None:
-        """Somebody sends a signature that only the chain can judge. Raises TooManyRequests."""
+        """Somebody sends a signature that only the chain can judge. Raises TooManyRequestsError."""
         _require(self._contract_signatures.take(account))
         if anonymous_address is not None:
             _require(self._signatures_per_address.take(anonymous_address))

@@ -32,8 +32,8 @@ class IdempotencyService:
 
         Raises:
             UnprocessableError: the owner used the key of this operation for another request.
-            Conflict: the same request is being answered, or was answered with a secret.
-            TooManyRequests: so many of the caller's are kept already.
+            ConflictError: the same request is being answered, or was answered with a secret.
+            TooManyRequestsError: so many of the caller's are kept already.
         """
         now_unix_s = self.clock.now_unix_s()
         scope = sha256(f"{owner}\n{operation}\n{key}".encode()).hexdigest()
