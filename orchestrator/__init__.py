@@ -1,1 +1,1 @@
-"""The control plane: coordinates rounds, keeps the records, serves the REST API and the dashboard."""
+"""The hub: coordinates rounds, and serves the REST API and the dashboard."""

@@ -1,4 +1,4 @@
-"""The web application: REST API and dashboard over the services."""
+"""The FastAPI application that serves the REST API and the dashboard."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -115,14 +115,21 @@ def create_app(
     options: AppOptions = _DEFAULT_OPTIONS,
     contract_signers: ContractSigners | None = None,
 ) -> FastAPI:
-    """The application over given adapters; ``deployment`` names the contracts that nodes sign for.
+    """Create the hub's FastAPI application.
 
-    Without an ``outlet`` there are no webhooks; without ``contract_signers`` only keys sign.
+    Args:
+        database: The hub's database.
+        artifacts: Store for adapters, reports and specs.
+        deployment: The contracts that nodes sign their messages for.
+        clock: Source of the current time.
+        outlet: Webhook configuration; webhooks are disabled if None.
+        options: Public URL, limits and single sign-on.
+        contract_signers: Verifies ERC-1271 wallet signatures; only ECDSA is accepted if None.
     """
     outlet = outlet or WebhookConfig()
     services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
     audit_log = services[AuditService]
-    # The API's description is served behind a token; the interactive pages would load foreign scripts.
+    # The OpenAPI schema needs a token, and Swagger UI would load third-party scripts.
     app = FastAPI(openapi_url=None, lifespan=_build_lifespan(audit_log))
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
@@ -130,19 +137,19 @@ def create_app(
     problems.install(app)
     app.openapi = cache(build_openapi_schema)  # type: ignore[method-assign]
     for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
-        # Not ``include_router``: it would describe every route a second time, in the first requests.
+        # `include_router` would build every route a second time.
         app.router.routes.extend(router.routes)
     app.add_middleware(TimeoutMiddleware, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(HeaderLimitMiddleware)
     app.add_middleware(RequestMetricsMiddleware, metrics=app.state.metrics)
-    # Added last, so that it is outermost: errors of the others carry the id and the headers too.
+    # Outermost, so that error responses of the other middleware get these headers too.
     app.add_middleware(HeadersMiddleware, is_https=options.is_https)
     return app
 
 
 def create_app_from_environment() -> FastAPI:
-    """The application that the environment describes; what ``collegium serve`` runs."""
+    """Create the application from `hub.toml` and environment variables, as `collegium serve` does."""
     settings = load_settings()
     configure_logs(settings.log_format == "lines")
     deployment = settings.deployment()
@@ -164,7 +171,7 @@ def create_app_from_environment() -> FastAPI:
 def _build_lifespan(audit_log: AuditService) -> Lifespan[FastAPI]:
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-        # One for each who is at work: turns are waited for in ``Places`` alone, where nobody pushes in.
+        # One thread per slot, so that requests queue only in `RequestSlots`, which is fair.
         current_default_thread_limiter().total_tokens = THREADS
         yield
         await run_in_threadpool(audit_log.close)
@@ -173,7 +180,7 @@ def _build_lifespan(audit_log: AuditService) -> Lifespan[FastAPI]:
 
 
 def build_openapi_schema() -> dict[str, Any]:
-    """The description of the API (OpenAPI), as every such application gives it."""
+    """Return the OpenAPI schema of the REST API."""
     return openapi.describe([route for router in _ROUTERS for route in router.routes])
 
 

@@ -1,4 +1,4 @@
-"""Builds services out of settings: the one place that knows which adapter stands behind which port."""
+"""Composition root: builds the hub's services and their dependencies from the settings."""
 
 from dataclasses import dataclass, field
 
@@ -47,7 +47,7 @@ from orchestrator.webhooks.service import WebhookKey, WebhookService
 
 @dataclass(frozen=True)
 class WebhookConfig:
-    """What webhooks need; ``key`` None where there are none."""
+    """The HTTP sender and master key for webhooks. Webhooks are disabled if `key` is None."""
 
     receivers: WebhookReceivers = field(default_factory=lambda: HttpReceivers(development=False))
     key: WebhookKey | None = None
@@ -62,7 +62,17 @@ def build_services(
     options: AppOptions,
     contract_signers: ContractSigners | None,
 ) -> Services:
-    """The services over given adapters."""
+    """Create all services that the routes use.
+
+    Args:
+        unaudited: The plain database; most services get an audited wrapper around it.
+        artifacts: Store for adapters, reports and specs.
+        deployment: The consortium's contracts.
+        clock: Source of the current time.
+        outlet: Webhook configuration.
+        options: Public URL, limits and quotas.
+        contract_signers: Verifies ERC-1271 wallet signatures, if available.
+    """
     database = AuditedDatabase(unaudited, clock)
     tokens, throttle = TokenService(database, clock), Throttle(options.limits)
     signatures = SignatureService(contract_signers, throttle)
@@ -76,7 +86,7 @@ def build_services(
         throttle,
         actions,
         RequestSlots(),
-        # What strangers cause without being let in is no deed: attempts have audit rows of their own.
+        # Writes by unauthenticated clients are not audited as changes; refusals have their own rows.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
         AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
         ModelService(database, artifacts),
@@ -103,21 +113,25 @@ def build_services(
 
 
 def open_database(settings: Settings) -> SqlDatabase:
-    """The records that the settings name."""
+    """Connect to the configured database."""
     return connect_database(settings.database_url)
 
 
 def open_signers(settings: Settings, deployment: Deployment) -> ContractSigners | None:
-    """What asks contracts for their signatures; None without the chain's address."""
+    """Create the verifier for ERC-1271 wallet signatures, or return None if `rpc_url` is not set."""
     if settings.rpc_url is None:
         return None
     return RpcContractSigners(settings.chain_rpc_urls(), deployment)
 
 
 def open_artifacts(settings: Settings) -> ArtifactStore:
-    """The artifact store that the settings name. Raises SettingsError."""
+    """Open the configured artifact store: an S3 bucket or a folder.
+
+    Raises:
+        SettingsError: The artifact settings contradict each other.
+    """
     if (url := settings.artifact_bucket_url) is not None:
-        # botocore is loaded where it is used: it would be a tenth of every start.
+        # Only hubs that use S3 need botocore loaded.
         from orchestrator.artifacts.bucket import BucketArtifactStore
 
         if settings.artifact_quota_bytes:
@@ -135,7 +149,7 @@ def open_artifacts(settings: Settings) -> ArtifactStore:
 
 
 def load_webhook_config(settings: Settings) -> WebhookConfig:
-    """What webhooks need, as the settings say. Raises SettingsError."""
+    """Read the webhook key and create the HTTP sender. Raises `SettingsError` for an invalid key file."""
     key = settings.webhook_key()
     return WebhookConfig(
         receivers=HttpReceivers(settings.development), key=None if key is None else WebhookKey(key)
@@ -143,7 +157,16 @@ def load_webhook_config(settings: Settings) -> WebhookConfig:
 
 
 def build_deliveries(database: Database, outlet: WebhookConfig, clock: Clock) -> WebhookDeliveries | None:
-    """What delivers webhooks; None without a key."""
+    """Create the worker's webhook sender.
+
+    Args:
+        database: The hub's database, which holds the delivery queue.
+        outlet: Webhook configuration.
+        clock: Source of the current time.
+
+    Returns:
+        The sender, or None if webhooks are disabled.
+    """
     if outlet.key is None:
         return None
     return WebhookDeliveries(database, outlet.receivers, outlet.key, clock)

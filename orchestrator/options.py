@@ -1,4 +1,4 @@
-"""What a deployment decides about the web application, beside the adapters that it works with."""
+"""Options of the web application."""
 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
 
 NODE_GAS_DAILY = 500_000
-"""Some ten rotations or revocations."""
+"""Enough for about ten key rotations or revocations."""
 
 ARTIFACT_DAILY_BYTES = 1 << 36
 ARTIFACT_RETENTION_DAYS = 30
@@ -18,11 +18,17 @@ ARTIFACT_RETENTION_DAYS = 30
 
 @dataclass(frozen=True)
 class AppOptions:
-    """``public_url`` is the address by which nodes and people reach the hub.
+    """Options of the web application, derived from the hub's settings.
 
-    Without ``identity_provider`` there is no single sign-on; ``roles`` says what its groups may do.
-    ``node_gas_daily`` is what the relayer pays for a node outside of rounds, and ``artifact_daily_bytes``
-    what one caller may store, both in a day.
+    Attributes:
+        public_url: URL at which nodes and users reach the hub.
+        limits: Rate limits.
+        identity_provider: OpenID Connect provider; single sign-on is off if None.
+        node_gas_daily: Gas that the relayer pays per node and day outside of rounds.
+        artifact_daily_bytes: Upload quota per caller and day.
+        artifact_retention_days: Days until an unreferenced artifact is deleted; 0 for never.
+        hub_ca: Certificates (PEM) of the hub's private CA, which invites include.
+        roles: Maps the identity provider's groups to roles.
     """
 
     public_url: str = "http://127.0.0.1:8080"
@@ -32,7 +38,6 @@ class AppOptions:
     artifact_daily_bytes: int = ARTIFACT_DAILY_BYTES
     artifact_retention_days: int = ARTIFACT_RETENTION_DAYS
     hub_ca: str | None = None
-    """The certificates (PEM) of the hub's private authority, which invites carry."""
     roles: RoleMap = field(default_factory=RoleMap)
 
     @property

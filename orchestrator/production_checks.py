@@ -1,4 +1,4 @@
-"""What a hub refuses to start with in production: plain http, weak secrets, files that others can read."""
+"""Start-up checks that reject plain HTTP, weak secrets and readable secret files in production."""
 
 import stat
 from pathlib import Path
@@ -12,12 +12,12 @@ from orchestrator.settings import Settings, describe_setting
 _MIN_SECRET_LENGTH = 32
 _MIN_PASSWORD_LENGTH = 16
 _MIN_DIFFERENT = 10
-"""Characters that 32 random ones, of hex digits too, hardly ever have fewer of."""
+"""Distinct characters required in a secret. 32 random hex digits almost always have this many."""
 _MIN_DIFFERENT_OF_PASSWORD = 6
 
 
 def find_insecure_settings(settings: Settings) -> tuple[str, ...]:
-    """Every reason not to start, as a sentence that names the setting; none in development mode."""
+    """Return one message for each insecure setting. Development mode always passes."""
     if settings.mode == "development":
         return ()
     return (*_addresses(settings), *_secrets(settings), *_files(settings))
@@ -46,7 +46,7 @@ def _secrets(settings: Settings) -> list[str]:
     try:
         password = make_url(settings.database_url).password
     except ArgumentError:
-        return [*found, f"{describe_setting('database_url')} is no address of a database"]
+        return [*found, f"{describe_setting('database_url')} is not a valid database URL"]
     if password is not None and (
         len(password) < _MIN_PASSWORD_LENGTH or len(set(password)) < _MIN_DIFFERENT_OF_PASSWORD
     ):

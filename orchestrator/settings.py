@@ -1,6 +1,6 @@
-"""The hub's settings: from ``hub.toml``, and before that from the environment (``COLLEGIUM_…``).
+"""The hub's settings, from `hub.toml`. Environment variables (`COLLEGIUM_*`) take precedence.
 
-Private keys and tokens are never settings: settings name the files that hold them.
+Private keys and tokens are never settings; settings name the files that hold them.
 """
 
 import os
@@ -34,150 +34,149 @@ _READ_BY_ROOT = (
     "ca_file",
     "superlink_certificate_file",
 )
-"""Where there is a ``user``, root opens the other paths as that user."""
+"""Paths that root itself reads. If `user` is set, all other paths are opened as that user."""
 Port = Annotated[int, Field(ge=1, le=65535)]
 
 
 class SettingsError(Exception):
-    """A setting is missing or wrong; the message says where it is set."""
+    """A setting is missing or invalid. The message says where it is set."""
 
 
 class Settings(BaseSettings):
-    """Every field is also the environment variable ``COLLEGIUM_`` and its name in capitals."""
+    """The hub's settings. Each can also be set as `COLLEGIUM_` plus its name in upper case."""
 
     model_config = SettingsConfigDict(
         env_prefix="COLLEGIUM_", frozen=True, extra="ignore", use_attribute_docstrings=True
     )
 
     mode: Literal["production", "development"] = "production"
-    """In development, plain http and weak secrets are taken, and webhooks may go to this machine."""
+    """`development` allows plain HTTP, weak secrets, and webhooks to local addresses."""
     log_format: Literal["json", "lines"] = "json"
-    """How the log is written: ``lines`` are for reading."""
+    """Log format: `json`, or `lines` for readable text."""
     database_url: str = "sqlite:///collegium.sqlite3"
-    """Where the records are: ``sqlite:///FILE`` or ``postgresql://USER:PASSWORD@HOST/NAME``."""
+    """Database URL: `sqlite:///FILE` or `postgresql://USER:PASSWORD@HOST/NAME`."""
     artifact_folder: Path = Path("artifacts")
-    """Where adapters and reports are kept."""
+    """Folder that stores adapters and reports."""
     artifact_bucket_url: Annotated[str, Field(pattern=r"^https?://[^/@]+/[a-z0-9.\-]{3,63}$")] | None = None
-    """An S3 bucket, ``https://SERVER/BUCKET``. With it, artifacts only pass through the folder."""
+    """S3 bucket for artifacts, as `https://SERVER/BUCKET`. The folder then only stages uploads."""
     artifact_credentials_file: Path | None = None
-    """The key for that bucket, as AWS's tools write it; without it, where they look for one."""
+    """AWS credentials file for the bucket. Defaults to the standard AWS lookup."""
     artifact_limit_bytes: Annotated[int, Field(ge=1)] = 1 << 30
-    """The largest artifact that is taken."""
+    """Maximum size of one artifact."""
     artifact_quota_bytes: Annotated[int, Field(ge=0)] = 0
-    """How much all artifacts together may take; 0 for no bound but the disk's."""
+    """Maximum total size of all artifacts; 0 for no quota."""
     artifact_daily_bytes: Annotated[int, Field(ge=0)] = ARTIFACT_DAILY_BYTES
-    """How much one caller may store in a day."""
+    """Upload quota per caller and day."""
     artifact_reserve_bytes: Annotated[int, Field(ge=0)] = 1 << 26
-    """How much of the disk artifacts leave free."""
+    """Disk space that uploads must leave free."""
     artifact_retention_days: Annotated[int, Field(ge=0, le=36_500)] = ARTIFACT_RETENTION_DAYS
-    """After how many days the worker removes an artifact that nothing names; 0 for never."""
+    """Days until the worker deletes an unreferenced artifact; 0 for never."""
     rpc_url: str | None = None
-    """The chain's JSON-RPC."""
+    """URL of the chain's JSON-RPC endpoint."""
     second_rpc_url: str | None = None
-    """Another node of the same chain: asked when the first fails, and held against it."""
+    """A second endpoint of the same chain, for failover and cross-checks."""
     confirmations: Annotated[int, Field(ge=0, le=10_000)] = 12
-    """Blocks on top of a block that make it final; 0 on a chain whose blocks are final at once."""
+    """Confirmations until a block counts as final; 0 for chains with instant finality."""
     stuck_after_s: Annotated[int, Field(ge=1)] = 60
-    """How long a transaction may wait before another at its nonce pays more."""
+    """Seconds until a pending transaction is replaced with a higher fee."""
     max_fee_gwei: Annotated[int, Field(ge=1)] = 500
-    """The most that a transaction offers for a unit of gas."""
+    """Maximum fee per unit of gas."""
     node_gas_daily: Annotated[int, Field(ge=0)] = NODE_GAS_DAILY
-    """The gas that the relayer pays in a day for what one node has sent outside of rounds."""
+    """Gas that the relayer pays per node and day for messages outside of rounds."""
     max_batch_gas: Annotated[int, Field(ge=100_000, le=11_000_000)] = 8_000_000
-    """The gas by estimate that messages relayed in one transaction may use."""
+    """Maximum estimated gas of the messages that are relayed in one transaction."""
     deployment_file: Path = Path("deployment.json")
-    """Where the contracts live, as ``collegium hub init`` writes it."""
+    """File with the contract addresses, written by `collegium hub init`."""
     relayer_key_file: Path | None = None
-    """The hub's only account. It pays gas, may request rounds, and holds no tokens."""
+    """Key of the hub's only account, which pays gas and requests rounds. It holds no tokens."""
     token_folder: Path = Path("tokens")
-    """Where the first tokens of admin and auditor are. Commands on the hub's machine use the admin's."""
+    """Folder with the initial admin and auditor API tokens. Commands on the hub use the admin's."""
     coordinator_token_file: Path | None = None
-    """The token of the coordinators of rounds. The worker renews it."""
+    """File with the round coordinator's API token, which the worker renews."""
     flower_home: Path | None = None
-    """Flower's folder of the worker. Without it this worker starts no coordinators."""
+    """The worker's Flower home folder. If unset, this worker starts no round coordinators."""
     flower_follow_every_s: Annotated[int, Field(ge=1)] = 30
-    """How often the worker asks whether a coordinator still runs."""
+    """Interval at which the worker checks that a round coordinator is still running."""
     webhook_key_file: Path | None = None
-    """What secrets of webhooks are derived from: 32 random bytes or more. Without it there are none."""
+    """Master key for webhook secrets: at least 32 random bytes. If unset, webhooks are disabled."""
     audit_epoch_minutes: Annotated[int, Field(ge=1, le=10_080)] = 60
-    """After how long the audit log's new rows are anchored on chain, if there are any."""
+    """Interval at which new audit log rows are anchored on chain."""
     audit_epoch_rows: Annotated[int, Field(ge=1, le=1 << 20)] = 4096
-    """With so many rows they are anchored earlier, after a quarter of that time."""
+    """With this many new rows, anchoring happens after a quarter of the interval."""
     host: str = "127.0.0.1"
-    """Where the API listens, without TLS: for the proxy, and for this machine."""
+    """Address that the API listens on, without TLS, for the proxy and local clients."""
     port: Annotated[int, Field(ge=0, le=65535)] = 8080
-    """The API's port."""
+    """Port of the API."""
     public_url: str | None = None
-    """The address by which nodes and people reach the hub; without it, host and port over plain http."""
+    """URL at which nodes and users reach the hub. Defaults to `http://HOST:PORT`."""
     certificate_file: Path | None = None
-    """The certificate that the proxy shows, followed by those of intermediate authorities (PEM)."""
+    """The proxy's TLS certificate, followed by intermediate CA certificates (PEM)."""
     certificate_key_file: Path | None = None
-    """The key of that certificate (PEM, without a password)."""
+    """The certificate's private key (PEM, unencrypted)."""
     ca_file: Path | None = None
-    """The certificate of the authority that signed it, if that is a private one (PEM)."""
+    """Certificate of the issuing CA, if it is a private one (PEM)."""
     proxy_host: str = "0.0.0.0"
-    """Where the proxy listens; ``::`` is IPv4 and IPv6."""
+    """Address that the proxy listens on; `::` means IPv4 and IPv6."""
     proxy_port: Port | None = None
-    """The proxy's port; without it, that of ``public_url``."""
+    """Port of the proxy. Defaults to the port of `public_url`."""
     superlink_port: Port = 8000
     """The port of Flower's SuperLink, on the loopback interface."""
     superlink_certificate_file: Path | None = None
-    """What proxy and worker know the SuperLink by. Its key lies beside it, and ends in ``.key``."""
+    """The SuperLink's certificate, which proxy and worker pin. Its key is the `.key` file beside it."""
     state_folder: Path = Path()
-    """Where SuperLink and proxy have their folders."""
+    """Parent of the SuperLink's and the proxy's state folders."""
     user: Annotated[str, Field(pattern="^[a-z_][a-z0-9_-]{0,21}$")] | None = None
-    """Whom root starts API and worker as; SuperLink and proxy as NAME-superlink and NAME-proxy."""
+    """System user for the API and worker. The SuperLink and proxy run as NAME-superlink and NAME-proxy."""
     worker_metrics_host: str = "127.0.0.1"
-    """Where the worker listens for Prometheus."""
+    """Address of the worker's Prometheus endpoint."""
     worker_metrics_port: Port | None = None
-    """Where the worker answers Prometheus, without a token; nowhere when the port is not set."""
+    """Port of the worker's Prometheus endpoint, which needs no token. Disabled if unset."""
     otlp_endpoint: str | None = None
-    """Where traces go (OTLP over HTTP); nowhere when it is not set."""
+    """OTLP/HTTP endpoint for traces. Tracing is off if unset."""
     worker_name: Annotated[str, Field(min_length=1, max_length=100)] | None = None
-    """Who holds the worker's lease; this machine's name without it. Workers at the same time need two names:
-    one that starts takes over from its namesake at once."""
+    """Name in the worker's lease; defaults to the host name. Concurrent workers need different names."""
     lease_s: Annotated[int, Field(ge=3)] = 15
-    """How long another worker waits for one that is silent."""
+    """Seconds until a standby worker takes over from one that has stopped."""
     poll_s: Annotated[float, Field(gt=0, le=10)] = 0.25
-    """How often the worker looks for new blocks and new intents."""
+    """Interval at which the worker polls for new blocks and outbox entries."""
 
     trusted_proxies: str = ""
-    """Addresses of proxies whose X-Forwarded-For is believed, with commas between them."""
+    """Comma-separated addresses of proxies whose `X-Forwarded-For` header is trusted."""
     api_processes: Annotated[int, Field(ge=1, le=256)] = 1
-    """How many ``collegium serve`` answer for this hub; each allows its share of the limits."""
+    """Number of `collegium serve` processes. Each enforces its share of the rate limits."""
     rate_limit: str | None = "6000/minute"
-    """Requests of one network, or of an auditor; admins and the coordinator may ask five times as often."""
+    """Rate limit per network or auditor. Admins and the round coordinator get five times as much."""
     oidc_issuer: str | None = None
-    """The identity provider of people; without it there is no single sign-on."""
+    """Issuer URL of the OpenID Connect provider. If unset, single sign-on is off."""
     oidc_client_id: str = "collegium"
-    """The hub's name at the identity provider."""
+    """The hub's client id at the identity provider."""
     oidc_client_secret_file: Path | None = None
-    """The hub's secret there."""
+    """File with the hub's client secret."""
     oidc_role_claim: str = "groups"
-    """The claim of the ID token that roles are read from."""
+    """ID token claim that determines the role."""
     oidc_scopes: str = ""
-    """Scopes to ask for beside openid, profile and email, with blanks between them."""
+    """Space-separated scopes to request in addition to openid, profile and email."""
     oidc_roles: dict[str, str] = {}
-    """Role by the claim's value: admin, auditor or operator:ADDRESS. In the environment as JSON."""
+    """Maps claim values to admin, auditor or operator:ADDRESS. JSON if set in the environment."""
 
     @property
     def development(self) -> bool:
-        """Whether this is a developer's machine."""
+        """Whether the hub runs in development mode."""
         return self.mode == "development"
 
     @property
     def local_url(self) -> str:
-        """Where this machine reaches the API."""
+        """URL of the API for clients on this machine."""
         host = _connect_host(self.host)
         return f"http://[{host}]:{self.port}" if ":" in host else f"http://{host}:{self.port}"
 
     @property
     def proxy_address(self) -> tuple[str, int]:
-        """Where this machine reaches the proxy."""
+        """Host and port of the proxy for clients on this machine."""
         return _connect_host(self.proxy_host), self.proxy_port or urlsplit(self.public_url or "").port or 443
 
     def proxies(self) -> tuple[IPv4Network | IPv6Network, ...]:
-        """What ``trusted_proxies`` names; ``*`` is everybody. Raises SettingsError."""
+        """Parse `trusted_proxies` into networks; `*` means all. Raises `SettingsError`."""
         listed = self.trusted_proxies.replace("*", "0.0.0.0/0,::/0").replace(" ", "").split(",")
         try:
             return tuple(ip_network(each, strict=False) for each in listed if each)
@@ -185,7 +184,7 @@ class Settings(BaseSettings):
             raise SettingsError(f"{describe_setting('trusted_proxies')}: {error}") from error
 
     def app_options(self) -> AppOptions:
-        """What the web application takes of the settings. Raises SettingsError."""
+        """Build the web application's options. Raises `SettingsError`."""
         try:
             roles = RoleMap.parse(self.oidc_roles)
             limits = Limits(requests=self.rate_limit, processes=self.api_processes)
@@ -214,7 +213,7 @@ class Settings(BaseSettings):
     def _identity_provider(self) -> "OidcProvider | None":
         if self.oidc_issuer is None:
             return None
-        # Authlib is loaded where people sign in by it, and nowhere else.
+        # Only hubs with single sign-on need Authlib loaded.
         from orchestrator.identity.oidc import OidcProvider
 
         secret_file = _require_setting(self.oidc_client_secret_file, "oidc_client_secret_file")
@@ -232,11 +231,11 @@ class Settings(BaseSettings):
         )
 
     def deployment(self) -> Deployment:
-        """The deployment in its file.
+        """Read and parse `deployment_file`.
 
         Raises:
-            SettingsError: the file cannot be read.
-            InvalidDeploymentError: it is not a deployment.
+            SettingsError: The file cannot be read.
+            InvalidDeploymentError: Its content is invalid.
         """
         try:
             return Deployment.parse(self.deployment_file.read_bytes())
@@ -247,25 +246,25 @@ class Settings(BaseSettings):
             ) from error
 
     def outbox_rules(self) -> OutboxRules:
-        """How the outbox treats its transactions."""
+        """Return the outbox's confirmation, fee and batching limits."""
         max_fee_wei = self.max_fee_gwei * _WEI_PER_GWEI
         return OutboxRules(self.confirmations, self.stuck_after_s, max_fee_wei, self.max_batch_gas)
 
     def chain_rpc_url(self) -> str:
-        """``rpc_url``. Raises SettingsError without it."""
+        """Return `rpc_url`, or raise `SettingsError` if it is not set."""
         return _require_setting(self.rpc_url, "rpc_url")
 
     def chain_rpc_urls(self) -> tuple[str, ...]:
-        """``rpc_url``, and ``second_rpc_url`` where there is one. Raises SettingsError without the first."""
+        """Return `rpc_url` and, if set, `second_rpc_url`. Raises `SettingsError` without the first."""
         second = () if self.second_rpc_url is None else (self.second_rpc_url,)
         return (self.chain_rpc_url(), *second)
 
     def relayer_key(self) -> Path:
-        """``relayer_key_file``. Raises SettingsError without it."""
+        """Return `relayer_key_file`, or raise `SettingsError` if it is not set."""
         return _require_setting(self.relayer_key_file, "relayer_key_file")
 
     def webhook_key(self) -> bytes | None:
-        """What is in ``webhook_key_file``; None without it. Raises SettingsError."""
+        """Read the webhook master key; None if webhooks are disabled. Raises `SettingsError`."""
         if self.webhook_key_file is None:
             return None
         try:
@@ -283,13 +282,26 @@ class Settings(BaseSettings):
 
 
 def load_settings() -> Settings:
-    """The settings of this machine. Raises SettingsError, InvalidSettingsError."""
+    """Load the hub's settings from `hub.toml` and the environment.
+
+    Raises:
+        SettingsError: A value is invalid.
+        InvalidSettingsError: The file cannot be read or has unknown keys.
+    """
     file = settings_file()
     return build_settings({} if file is None else read_values(file, Settings.model_fields), file)
 
 
 def build_settings(written: dict[str, Any], file: Path | None) -> Settings:
-    """The settings with what a file sets; its paths start at its folder. Raises SettingsError."""
+    """Validate the values from a settings file and apply the environment's overrides.
+
+    Args:
+        written: The file's keys and values.
+        file: The file's path, against which relative paths are resolved; None if there is no file.
+
+    Raises:
+        SettingsError: A value is invalid, or names a path that is unsafe for root.
+    """
     overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
     # TOML has no null, and an empty path would be the file's own folder.
     optional = {name for name, field in Settings.model_fields.items() if field.default is None}
@@ -313,8 +325,8 @@ def build_settings(written: dict[str, Any], file: Path | None) -> Settings:
 
 
 def _safe_for_root(settings: Settings) -> Settings:
-    """Refuse, if this process is root, a path that it would open as root and that another user controls."""
-    # What lies below state_folder is checked where it is written.
+    """If running as root, reject paths that root would open and that another user controls."""
+    # Paths below state_folder are checked when they are written.
     paths = {name: path for name, path in settings if isinstance(path, Path) and name != "state_folder"}
     if settings.database_url.startswith("sqlite:///"):
         paths["database_url"] = Path(unquote(settings.database_url.removeprefix("sqlite:///")))
@@ -328,7 +340,7 @@ def _safe_for_root(settings: Settings) -> Settings:
 
 
 def describe_setting(setting: str) -> str:
-    """Where a person changes a setting: in the environment if it is set there, else in the file."""
+    """Return where a setting comes from, for error messages: its environment variable or `hub.toml`."""
     variable = f"COLLEGIUM_{setting.upper()}"
     return variable if variable in os.environ else f"{setting} in hub.toml"
 

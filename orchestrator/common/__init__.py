@@ -1,1 +1,1 @@
-"""Errors, the clock, pages of lists, and other small things that all folders use."""
+"""Small utilities shared across the hub: errors, clock, pagination, batching and tracing."""

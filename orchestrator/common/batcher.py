@@ -1,7 +1,7 @@
-"""Batches what several threads ask for at the same moment: one transaction instead of one for each.
+"""Group commit: combines concurrent calls from several threads into one batch.
 
-Nobody waits for company. Who comes while nobody is at work does the work alone and at once; who comes
-meanwhile waits, and when it is done one of those that wait does the work for all of them.
+No call waits for a batch to fill. A thread that finds the batcher idle runs at once. Threads that arrive
+meanwhile queue up, and one of them then runs the next batch for all.
 """
 
 import threading
@@ -12,26 +12,29 @@ from typing import Generic, TypeVar
 from orchestrator.common.errors import DatabaseUnavailableError
 
 TIMEOUT_S = 60.0
-"""Work that several share ends by itself: units of work have deadlines of their own, shorter than this."""
+"""Longer than the database's own timeouts, so a batch normally ends first."""
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 
 
 class _Waiter(Generic[Item, Result]):
-    """A thread that waits, for its answer or for its turn to work."""
+    """A thread that waits for its result, or to run the next batch."""
 
     def __init__(self, item: Item) -> None:
         self.item = item
         self.ready = threading.Event()
         self.results: list[Result | Exception] = []
-        """One, when the work is done."""
+        """Holds one result once the batch has run."""
 
 
 class Batcher(Generic[Item, Result]):
-    """``work`` takes what was asked and gives as many answers, in order; an error among them is raised to
-    whoever asked for that one. It may be called again with a part of what it failed for, so an error that
-    it raises must leave nothing done.
+    """Runs concurrently submitted items in batches. Thread-safe.
+
+    Args:
+        work: Maps items to results, in order. A returned exception is raised in that item's thread. If `work`
+            itself raises, it must have had no effect, because the items are then retried one by one.
+        max_batch_size: Maximum number of items per call of `work`.
     """
 
     def __init__(
@@ -44,7 +47,11 @@ class Batcher(Generic[Item, Result]):
         self._has_leader = False
 
     def submit(self, item: Item) -> Result:
-        """The answer. Raises what the work raises or answers, and DatabaseUnavailableError after a minute."""
+        """Process one item and return its result, blocking until its batch has run.
+
+        Raises:
+            DatabaseUnavailableError: The item waited for more than a minute.
+        """
         waiter: _Waiter[Item, Result] = _Waiter(item)
         with self._lock:
             self._waiting.append(waiter)
@@ -59,16 +66,16 @@ class Batcher(Generic[Item, Result]):
         return result
 
     def _leave(self, waiter: _Waiter[Item, Result]) -> None:
-        """Give up waiting, unless it has just ended. Raises DatabaseUnavailableError."""
+        """Stop waiting and raise a timeout error, unless the wait has just ended."""
         with self._lock:
             if waiter.ready.is_set():
                 return
             if waiter in self._waiting:
                 self._waiting.remove(waiter)
-        raise DatabaseUnavailableError("others write to the database without end")
+        raise DatabaseUnavailableError("timed out waiting for other database writers")
 
     def _run_batch(self) -> None:
-        """Do what is waiting, this thread's own first, and hand the work on."""
+        """Run the queued items, starting with this thread's, then wake the next leader."""
         with self._lock:
             group = [self._waiting.popleft() for _ in range(min(self._limit, len(self._waiting)))]
         try:
@@ -77,8 +84,8 @@ class Batcher(Generic[Item, Result]):
         finally:
             for waiter in group:
                 if not waiter.results:
-                    # Only what ends the process gets here.
-                    waiter.results.append(DatabaseUnavailableError("the work was broken off"))
+                    # Reached only on exceptions such as KeyboardInterrupt.
+                    waiter.results.append(DatabaseUnavailableError("the batch was interrupted"))
             with self._lock:
                 for waiter in group:
                     waiter.ready.set()
@@ -94,5 +101,5 @@ class Batcher(Generic[Item, Result]):
         except Exception as error:
             if len(item) == 1:
                 return [error]
-            # One by one: nobody pays for what another asked.
+            # Retry one by one, so that a bad item does not fail the others.
             return [result for each in item for result in self._run([each])]

@@ -1,4 +1,4 @@
-"""The time; tests have a clock of their own."""
+"""The clock interface, which tests replace."""
 
 import time
 from typing import Protocol
@@ -7,15 +7,15 @@ DAY_S = 24 * 3600
 
 
 class Clock(Protocol):
-    """Wall-clock time."""
+    """Source of wall-clock time."""
 
     def now_unix_s(self) -> int:
-        """Seconds since 1970, UTC."""
+        """Return the current Unix time in seconds."""
 
 
 class SystemClock:
-    """This machine's clock."""
+    """The system's wall clock."""
 
     def now_unix_s(self) -> int:
-        """Seconds since 1970, UTC."""
+        """Return the current Unix time in seconds."""
         return int(time.time())

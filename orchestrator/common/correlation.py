@@ -1,7 +1,4 @@
-"""Which request, or which of the hub's own decisions, the work at hand belongs to.
-
-The id is kept with every intent that the work causes, and stands in every line of the log about either.
-"""
+"""Correlation ids, which link a request or worker decision to its log lines and outbox entries."""
 
 import uuid
 
@@ -12,17 +9,17 @@ _NAME = "correlation_id"
 
 
 def new_correlation_id() -> str:
-    """An id that nothing else has."""
+    """Return a new random correlation id."""
     return uuid.uuid4().hex
 
 
 def correlation_id() -> str | None:
-    """The id of the work at hand; None outside of any."""
+    """Return the current context's correlation id, or None if it has none."""
     found: str | None = get_contextvars().get(_NAME)
     return found
 
 
 def set_correlation_id(identifier: str) -> None:
-    """What follows in this context (a request's task, say) belongs to ``identifier`` and to nothing else."""
+    """Clear the current logging context and bind it to a correlation id."""
     clear_contextvars()
     bind_contextvars(**{_NAME: identifier})

@@ -1,13 +1,14 @@
-"""Why the control plane says no: a shallow tree, each error with a stable code, a status and a sentence."""
+"""The hub's exceptions, each with a stable error code and an HTTP status."""
 
 from http import HTTPStatus
 
 
 class OrchestratorError(Exception):
-    """The control plane cannot do what was asked; the message is one sentence for a person.
+    """Base class of errors that the hub reports to its clients.
 
-    ``code`` tells programs the reason, where the class's own is too coarse. A reason has a class only where
-    the hub itself catches it.
+    Args:
+        message: One sentence for the user.
+        code: A more specific error code than the class's. Subclasses exist only where the hub catches them.
     """
 
     code = "internal"
@@ -19,67 +20,67 @@ class OrchestratorError(Exception):
 
 
 class NotFoundError(OrchestratorError):
-    """What was asked for does not exist, or not yet."""
+    """The resource does not exist, or has not been indexed yet."""
 
     code = "not_found"
     status = HTTPStatus.NOT_FOUND
 
 
 class NotAllowedError(OrchestratorError):
-    """Whoever asks may not do this."""
+    """The caller lacks permission."""
 
     code = "not_allowed"
     status = HTTPStatus.FORBIDDEN
 
 
 class UnauthenticatedError(OrchestratorError):
-    """The request carries no valid token."""
+    """The request has no valid credential."""
 
     code = "unauthenticated"
     status = HTTPStatus.UNAUTHORIZED
 
 
 class ConflictError(OrchestratorError):
-    """The request contradicts what is already recorded."""
+    """The request conflicts with the current state."""
 
     code = "conflict"
     status = HTTPStatus.CONFLICT
 
 
 class UnprocessableError(OrchestratorError):
-    """The request is well formed, and what it says is wrong."""
+    """The request is well-formed but semantically invalid."""
 
     code = "unprocessable"
     status = HTTPStatus.UNPROCESSABLE_ENTITY
 
 
 class BadSignatureError(UnprocessableError):
-    """The signature is not by the key that must sign such a message."""
+    """The message was not signed by the required key."""
 
     code = "bad_signature"
 
 
 class DigestMismatchError(UnprocessableError):
-    """The bytes do not have the digest they were sent under."""
+    """An uploaded artifact does not match its digest."""
 
     code = "digest_mismatch"
 
 
 class WebhookRefusedError(UnprocessableError):
-    """A webhook may not go to that address."""
+    """The webhook's URL is not allowed."""
 
     code = "webhook_refused"
 
 
 class TooLargeError(OrchestratorError):
-    """A body or an artifact is larger than its limit."""
+    """A request body or artifact exceeds its size limit."""
 
     code = "too_large"
     status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
 
 
 class TooManyRequestsError(OrchestratorError):
-    """Whoever asks has asked too often; ``retry_after_s`` says when asking again makes sense."""
+    """A rate limit or quota was exceeded. `retry_after_s` becomes the `Retry-After` header."""
 
     code = "too_many_requests"
     status = HTTPStatus.TOO_MANY_REQUESTS
@@ -90,21 +91,21 @@ class TooManyRequestsError(OrchestratorError):
 
 
 class RequestTimeoutError(OrchestratorError):
-    """The body did not come in time."""
+    """The request body did not arrive in time."""
 
     code = "too_slow"
     status = HTTPStatus.REQUEST_TIMEOUT
 
 
 class UnavailableError(OrchestratorError):
-    """Something the control plane depends on does not answer; trying again may help."""
+    """A service that the hub depends on is not responding. A retry may succeed."""
 
     code = "unavailable"
     status = HTTPStatus.SERVICE_UNAVAILABLE
 
 
 class DatabaseUnavailableError(OrchestratorError):
-    """The database cannot be used at the moment."""
+    """The database is temporarily unavailable."""
 
     code = "unavailable"
     status = HTTPStatus.SERVICE_UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Where the hub's settings are; for commands too that run without the hub's libraries."""
+"""Locates `hub.toml`. Importable without the hub's dependencies."""
 
 import os
 from pathlib import Path
@@ -7,7 +7,7 @@ DEFAULT_FILE = Path("/etc/collegium/hub.toml")
 
 
 def settings_file() -> Path | None:
-    """The file that COLLEGIUM_CONFIG names, else the usual one if it is there."""
+    """Return the file named by `COLLEGIUM_CONFIG`, else the default file if it exists, else None."""
     if named := os.environ.get("COLLEGIUM_CONFIG"):
         return Path(named).absolute()
     return DEFAULT_FILE if os.path.exists(DEFAULT_FILE) else None

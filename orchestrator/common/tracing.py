@@ -1,4 +1,4 @@
-"""Spans around what takes time; nothing happens, and nothing is imported, until a process sets a tracer."""
+"""OpenTelemetry spans that are no-ops, and import nothing, until a tracer is set."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -14,14 +14,14 @@ _tracer: "Tracer | None" = None
 
 
 def set_tracer(tracer: "Tracer | None") -> None:
-    """Where this process's spans go from now on."""
+    """Set this process's tracer; None turns tracing off."""
     global _tracer
     _tracer = tracer
 
 
 @contextmanager
 def span(name: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
-    """The block as a span."""
+    """Trace the enclosed block as a span, if tracing is on."""
     if _tracer is None:
         yield
         return

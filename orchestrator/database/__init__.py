@@ -1,4 +1,4 @@
-"""The hub's database, SQLite or PostgreSQL: connections and units of work. It knows no subject."""
+"""Database access for SQLite and PostgreSQL: engines, transactions, and the worker's lease."""
 
 from orchestrator.database.unit_of_work import Database, Repository, SqlDatabase, UnitOfWork, connect_database
 

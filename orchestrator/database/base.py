@@ -1,6 +1,6 @@
-"""What all tables share. Each subject has its own in a ``tables.py``, where ``all_tables`` finds them.
+"""Base classes and column types for all tables. Each feature defines its own in a `tables.py`.
 
-Amounts of token exceed 64 bits and are kept as decimal text; times are unix seconds.
+Token amounts exceed 64 bits and are stored as decimal text. Times are Unix seconds.
 """
 
 from functools import cache
@@ -14,43 +14,43 @@ from sqlalchemy.types import TypeDecorator
 
 
 class BaseUnits(TypeDecorator[int]):
-    """A token amount: up to 78 decimal digits."""
+    """Column type for token amounts of up to 78 decimal digits."""
 
     impl = String(78)
     cache_ok = True
 
     def process_bind_param(self, value: int | None, dialect: Dialect) -> str | None:
-        """To the database."""
+        """Convert an amount to text for the database."""
         return None if value is None else str(value)
 
     def process_result_value(self, value: str | None, dialect: Dialect) -> int | None:
-        """From the database."""
+        """Convert stored text back to an amount."""
         return None if value is None else int(value)
 
 
 Address = String(42)
 DigestText = String(66)
-# SQLite numbers rows by itself only in a column of type INTEGER.
+# SQLite auto-increments only columns of type INTEGER.
 RowNumber = BigInteger().with_variant(Integer, "sqlite")
 
 
 class Base(DeclarativeBase):
-    """All tables."""
+    """Declarative base of all tables."""
 
     type_annotation_map = {int: BigInteger, dict[str, Any]: JSON}  # noqa: RUF012
     is_state: ClassVar[bool] = True
-    """False for what is written about a change and is none itself: the audit log has no row for it."""
+    """Whether writes to the table are audited. False for bookkeeping, such as events and idempotency keys."""
 
 
 class Record(MappedAsDataclass, Base):
-    """A table whose rows the code passes around as they are. A change counts only within a writing unit."""
+    """Base of tables whose rows are used as dataclasses. Changes are saved only in a write transaction."""
 
     __abstract__ = True
 
 
 @cache
 def all_tables() -> MetaData:
-    """Import the tables of all subjects and return their metadata."""
+    """Import every `tables.py` of the hub and return the combined metadata."""
     package = Path(__file__).parents[1]
     for file in (*package.glob("*/tables.py"), *package.glob("*/*/tables.py")):
         import_module(".".join(file.relative_to(package.parent).with_suffix("").parts))
@@ -60,7 +60,7 @@ def all_tables() -> MetaData:
 def collate_binary(
     session: Session, column: ColumnElement[Any] | InstrumentedAttribute[Any]
 ) -> ColumnElement[Any]:
-    """A column of text, to be ordered or compared byte by byte."""
+    """Return a text column with binary collation, so that both databases sort it the same way."""
     if session.get_bind().dialect.name == "postgresql":
         return collate(column, "C")
     return column.expression if isinstance(column, InstrumentedAttribute) else column

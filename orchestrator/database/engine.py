@@ -1,8 +1,8 @@
-"""Connections to the two databases that are supported, set up so that one writes while others read.
+"""SQLAlchemy engines for SQLite and PostgreSQL, with one writer and concurrent readers.
 
-A transaction that writes holds one lock of the database from its first statement to its end, on both: what it
-reads before it writes stays true, it never has to be tried again, and rows are numbered in the order in which
-they become visible. Nobody waits for that lock for longer than ten seconds.
+On both databases, a write transaction holds a global write lock from start to end. Its reads therefore stay
+valid, it never needs a retry, and row ids are assigned in commit order. Waiting for the lock times out after
+ten seconds.
 """
 
 import sqlite3
@@ -16,22 +16,23 @@ from sqlalchemy import URL, Connection, Dialect, Engine, create_engine, event, m
 LOCK_TIMEOUT_S = 10.0
 _LOCK_TIMEOUT_MS = int(1000 * LOCK_TIMEOUT_S)
 LOCK_POLL_S = 0.001
-"""How soon a process looks again whether another one still writes to a SQLite file."""
+"""Polling interval while another process holds SQLite's write lock."""
 _PRIMARY_CODE = 0xFF
-"""SQLite's error codes carry details above their first byte."""
+"""Mask for SQLite's primary result code; the higher bits are the extended code."""
 _WRITES = "collegium_writes"
 _WRITE_LOCK = int.from_bytes(b"colleg")
-"""PostgreSQL's advisory locks are numbers, counted in each database apart."""
+"""Id of the PostgreSQL advisory lock. Such locks are scoped to one database."""
 _POSTGRESQL_CONNECTION = {
     "connect_timeout": 10,
-    # A server that vanished without a word is noticed within a minute.
+    # Detect a dead server within a minute.
     "keepalives_idle": 20,
     "keepalives_interval": 10,
     "keepalives_count": 3,
     "tcp_user_timeout": 30_000,
 }
-# A process that stopped in the middle of a transaction does not hold the others up for ever. Set in each
-# transaction, and nothing is prepared: behind a pooler such as PgBouncer the next one has another connection.
+# The timeouts keep a frozen process from holding the lock forever. They are set per transaction, and no
+# statement is prepared, because behind a pooler such as PgBouncer each transaction may get another
+# connection.
 _BEGIN_TO_WRITE = (
     "SELECT set_config('lock_timeout', %s, true),"
     f" set_config('idle_in_transaction_session_timeout', '60s', true), pg_advisory_xact_lock({_WRITE_LOCK})"
@@ -39,26 +40,28 @@ _BEGIN_TO_WRITE = (
 
 
 def open_engine(database_url: str, *, no_timeout: bool = False) -> Engine:
-    """An engine for the database at a SQLAlchemy URL; a SQLite file's folder is made when missing.
+    """Create an engine for a database. The folder of a SQLite file is created if needed.
 
-    One that ``no_timeout`` waits for a statement as long as it takes.
+    Args:
+        database_url: SQLAlchemy URL of a SQLite or PostgreSQL database.
+        no_timeout: Let PostgreSQL statements run without a time limit, as migrations need.
     """
     url = make_url(database_url)
     return _open_sqlite(url) if url.get_backend_name() == "sqlite" else _open_postgresql(url, no_timeout)
 
 
 def with_write_lock(engine: Engine) -> Engine:
-    """The same engine, whose transactions take the write lock at their start."""
+    """Return a variant of the engine whose transactions begin by taking the write lock."""
     if engine.dialect.name == "sqlite":
         return engine.execution_options(**{_WRITES: True})
-    # What a statement sees is taken when it begins, hence after the lock was given.
+    # READ COMMITTED takes each statement's snapshot after the lock has been acquired.
     return engine.execution_options(**{_WRITES: True}, isolation_level="READ COMMITTED")
 
 
 def _open_sqlite(url: URL) -> Engine:
     if url.database:
         Path(url.database).parent.mkdir(parents=True, exist_ok=True)
-    # Parameters of a statement that failed would stand in the log, and some are secrets.
+    # Parameters of failed statements would be logged, and some are secrets.
     engine = create_engine(url, hide_parameters=True)
     event.listen(engine, "connect", _prepare_sqlite)
     event.listen(engine, "begin", _begin_sqlite)
@@ -67,7 +70,7 @@ def _open_sqlite(url: URL) -> Engine:
 
 def _open_postgresql(url: URL, no_timeout: bool) -> Engine:
     settings = {name: value for name, value in _POSTGRESQL_CONNECTION.items() if name not in url.query}
-    # A reading unit sees one state from its first statement to its last.
+    # REPEATABLE READ gives read transactions a consistent snapshot.
     engine = create_engine(
         url,
         pool_pre_ping=True,
@@ -84,7 +87,7 @@ def _open_postgresql(url: URL, no_timeout: bool) -> Engine:
 def _connect_with_deadline(
     _dialect: Dialect, _record: Any, arguments: Sequence[Any], options: Mapping[str, Any]
 ) -> object:
-    # Here, because who runs on SQLite need not have PostgreSQL's driver.
+    # Imported here, because SQLite installations may not have psycopg.
     from orchestrator.database.postgresql_timeout import TimeoutConnection
 
     return TimeoutConnection.connect(*arguments, **options)
@@ -110,10 +113,10 @@ def _begin_sqlite(connection: Connection) -> None:
 
 
 def _take_write_lock(connection: Connection) -> None:
-    """Begin to write once no other process does.
+    """Begin a write transaction, polling at a constant interval for the lock.
 
-    SQLite itself would look again after pauses of up to a tenth of a second, in which others write one after
-    the other: whoever has waited longest would wait on.
+    SQLite's own busy handler backs off to 100 ms, which lets newer writers starve the one that has waited
+    longest.
     """
     driver = connection.connection.driver_connection
     assert isinstance(driver, sqlite3.Connection)
@@ -129,7 +132,7 @@ def _take_write_lock(connection: Connection) -> None:
                 time.sleep(LOCK_POLL_S)
             else:
                 return
-        # Once more, for an error in SQLAlchemy's words.
+        # Try once more through SQLAlchemy, so that the error has its exception type.
         connection.exec_driver_sql("BEGIN IMMEDIATE")
     finally:
         driver.execute(f"PRAGMA busy_timeout = {_LOCK_TIMEOUT_MS}")

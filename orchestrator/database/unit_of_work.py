@@ -1,7 +1,7 @@
-"""Units of work: a unit is one transaction; a writing one holds the database's write lock from its start.
+"""The unit of work pattern: one transaction per `with` block.
 
-What was written in a unit becomes visible all at once when its ``with`` block ends without an error, and not
-at all otherwise.
+A write transaction holds the database's write lock from its start. It commits when the block ends, and rolls
+back on an exception.
 """
 
 from collections.abc import Iterator
@@ -20,12 +20,12 @@ from orchestrator.database.engine import open_engine, with_write_lock
 from orchestrator.database.write_lock import WriteLock
 
 _NOT_MIGRATED = ("42P01", "42703")
-"""PostgreSQL's codes for a missing table and a missing column; for SQLite both are operational errors."""
+"""PostgreSQL's codes for a missing table and column. SQLite raises `OperationalError` for both."""
 _CHANGED = "collegium_changed"
 
 
 class Repository:
-    """Queries that several callers share, named for what they answer: ``unit[OutboxRepository].queued()``."""
+    """Base class for a group of related queries, used as `unit[OutboxRepository].queued()`."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -37,47 +37,54 @@ Row = TypeVar("Row")
 
 
 class UnitOfWork(Session):
-    """One transaction and its repositories."""
+    """A SQLAlchemy session for one transaction, with access to repositories."""
 
     def __init__(self, engine: Engine) -> None:
         super().__init__(engine, expire_on_commit=False)
         self._repositories: dict[type, Any] = {}
 
     def __getitem__(self, kind: type[Kind]) -> Kind:
-        """The unit's repository of a kind: always the same one, which may remember what it has read."""
+        """Return this transaction's instance of a repository class, which may cache what it reads."""
         if kind not in self._repositories:
             self._repositories[kind] = kind(self)
         return cast(Kind, self._repositories[kind])
 
     def close(self) -> None:
-        """End the unit; it and its repositories would else hold each other until garbage is collected."""
+        """Close the session, and break the reference cycle with its repositories."""
         self._repositories.clear()
         super().close()
 
     def take_changes(self) -> bool:
-        """Whether the unit has changed anything that is state since this was asked last."""
+        """Return whether audited state has changed since the last call, and reset that flag."""
         if any(map(_is_state, _pending(self))):
             self.flush()
         return bool(self.info.pop(_CHANGED, False))
 
     def note_change(self) -> None:
-        """Say that something changed which is not in the database."""
+        """Mark the transaction as having changed state, so that it gets an audit row."""
         self.info[_CHANGED] = True
 
     def count(self, table: type[Base], *conditions: ColumnElement[bool]) -> int:
-        """How many rows of a table meet the conditions."""
+        """Return the number of rows in a table that meet all conditions."""
         return self.scalar(select(func.count()).select_from(table).where(*conditions)) or 0
 
     def page(
         self, query: Select[Row], number: InstrumentedAttribute[int], after: Key | None, limit: int
     ) -> Page[Row]:
-        """A page of a query's rows, in the order of a column that numbers them."""
+        """Run a query and return one page of its rows.
+
+        Args:
+            query: The query, without ordering or limit.
+            number: Unique integer column to sort and paginate by.
+            after: Key to start after, or None for the first page.
+            limit: Page size.
+        """
         query = query.where(number > (0 if after is None else after[0])).order_by(number).limit(limit + 1)
         return Page.from_rows(self.scalars(query).all(), limit, lambda row: (getattr(row, number.key),))
 
 
 class _WritingUnit(UnitOfWork):
-    """A unit that knows whether it has changed anything."""
+    """A write transaction that tracks whether it has changed anything."""
 
 
 @event.listens_for(_WritingUnit, "after_flush")
@@ -87,7 +94,7 @@ def _note_flush(session: Session, _: UOWTransaction) -> None:
 
 
 def _pending(session: Session) -> Iterator[object]:
-    """Rows that the next flush writes, or that this one has written."""
+    """Yield the new, deleted and modified rows of the current flush."""
     yield from session.new
     yield from session.deleted
     yield from (row for row in session.dirty if session.is_modified(row))
@@ -104,11 +111,11 @@ def _note_statement(state: ORMExecuteState) -> Any:
     if state.bind_mapper is not None and not state.bind_mapper.class_.is_state:
         return None
     result = state.invoke_statement()
-    # Deleting what is not there changes nothing.
+    # A statement that matched no rows is not a change.
     if isinstance(result, CursorResult) and not result.returns_rows:
         has_changed = result.rowcount != 0
     else:
-        # With RETURNING, the rows themselves tell; they are read here and handed on.
+        # With RETURNING there is no row count: buffer the rows, and pass on a copy.
         returned = result.freeze()
         has_changed, result = bool(returned.data), returned()
     if has_changed:
@@ -117,17 +124,17 @@ def _note_statement(state: ORMExecuteState) -> Any:
 
 
 class Database(Protocol):
-    """Where units come from: the database, or a wrapper that audits writes or ties them to the lease."""
+    """A source of transactions: the database itself, or a wrapper that adds auditing or fencing."""
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
-        """A unit that sees one consistent state and changes nothing."""
+        """Open a read-only transaction with a consistent snapshot."""
 
     def write(self) -> AbstractContextManager[UnitOfWork]:
-        """A unit that is committed at the end of its block, or undone by an error."""
+        """Open a write transaction that commits at the end of the block, or rolls back on an exception."""
 
 
 class SqlDatabase:
-    """``Database`` over a database that SQLAlchemy knows."""
+    """The `Database` implementation for a SQLAlchemy engine."""
 
     def __init__(self, engine: Engine) -> None:
         self._reading = engine
@@ -136,13 +143,13 @@ class SqlDatabase:
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
-        """A unit that sees one consistent state and changes nothing."""
+        """Open a read-only transaction with a consistent snapshot."""
         with _translated(), UnitOfWork(self._reading) as unit:
             yield unit
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        """A unit that is committed at the end of its block, or undone by an error."""
+        """Open a write transaction that commits at the end of the block, or rolls back on an exception."""
         with _translated(), self._write_lock, _WritingUnit(self._writing) as unit, unit.begin():
             yield unit
 
@@ -152,7 +159,7 @@ class SqlDatabase:
 
 
 def connect_database(database_url: str) -> SqlDatabase:
-    """The records in the database at a SQLAlchemy URL; a SQLite file's folder is made when missing."""
+    """Connect to the database at a SQLAlchemy URL. The folder of a SQLite file is created if needed."""
     return SqlDatabase(open_engine(database_url))
 
 
@@ -163,7 +170,7 @@ def _translated() -> Iterator[None]:
     except (OperationalError, NoConnectionFree) as error:
         raise DatabaseUnavailableError("the database cannot be used at the moment") from error
     except IntegrityError as error:
-        raise ConflictError("somebody else recorded the same at the same time; ask again") from error
+        raise ConflictError("a concurrent request stored the same data; retry") from error
     except DBAPIError as error:
         if error.connection_invalidated:
             raise DatabaseUnavailableError("the connection to the database is lost") from error

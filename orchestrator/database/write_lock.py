@@ -1,6 +1,6 @@
-"""Threads of one process that write to one database: each in its turn, and other processes in between.
+"""In-process lock that queues a process's writers before they take a database connection.
 
-Whoever waits here has no connection yet: those are few, and who reads needs them.
+Waiting writers would otherwise exhaust the connection pool that readers need.
 """
 
 import threading
@@ -11,20 +11,20 @@ from orchestrator.database.engine import LOCK_POLL_S, LOCK_TIMEOUT_S
 
 
 class WriteLock:
-    """Held while a thread writes; a thread that has waited lets another process look first."""
+    """Held while a thread writes. After waiting, a thread yields briefly to writers in other processes."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
 
     def __enter__(self) -> None:
-        """Wait for the turn. Raises DatabaseUnavailableError."""
+        """Acquire the lock, or raise `DatabaseUnavailableError` on timeout."""
         if self._lock.acquire(blocking=False):
             return
         if not self._lock.acquire(timeout=LOCK_TIMEOUT_S):
-            raise DatabaseUnavailableError("others write to the database without end")
-        # The thread before has just finished: one that went on at once would always be the first.
+            raise DatabaseUnavailableError("timed out waiting for other database writers")
+        # Without this pause, this process would always win the database's lock again.
         time.sleep(LOCK_POLL_S)
 
     def __exit__(self, *_: object) -> None:
-        """Let the next thread write."""
+        """Release the lock."""
         self._lock.release()

@@ -1,4 +1,4 @@
-"""Alembic migrations; ``collegium hub upgrade`` runs them from the installed package.
+"""Alembic migrations, which `collegium hub upgrade` runs.
 
-A change of the models comes with a migration in ``versions``; a test holds the two together.
+Every change to the tables needs a migration in `versions`; a test enforces this.
 """

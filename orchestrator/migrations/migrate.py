@@ -1,4 +1,4 @@
-"""Bring a database to the schema that this version of the code needs."""
+"""Creates or upgrades the database schema."""
 
 from alembic import command
 from alembic.config import Config
@@ -14,16 +14,21 @@ _SCRIPTS = "orchestrator:migrations"
 
 
 def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
-    """Make the tables in an empty database, else run the migrations that are missing; the revision then.
+    """Create the tables in an empty database, or apply the pending migrations.
 
-    The ``entry`` goes into the audit log with them, if there were any.
+    Args:
+        database_url: SQLAlchemy URL of the database.
+        entry: Audit entry to write in the same transaction, if the schema changes.
+
+    Returns:
+        The database's new revision.
 
     Raises:
-        UnknownSchemaError: nothing was changed.
+        UnknownSchemaError: The database has a revision that this version does not know.
     """
     engine = open_engine(database_url, no_timeout=True)
     try:
-        # Two that migrate at the same time do so one after the other.
+        # The write lock serialises concurrent migrations.
         with with_write_lock(engine).connect() as connection:
             config = alembic_config()
             config.attributes["connection"] = connection
@@ -44,7 +49,7 @@ def migrate(database_url: str, entry: AuditEntry | None = None) -> str:
 
 
 def alembic_config() -> Config:
-    """Alembic's settings; its commands also need ``attributes["connection"]``."""
+    """Return Alembic's configuration. Its commands also need `attributes["connection"]`."""
     config = Config()
     config.set_main_option("script_location", _SCRIPTS)
     return config

@@ -1,4 +1,4 @@
-"""Which schema a database has, told without alembic: to import that would be a tenth of every start."""
+"""Reads and checks a database's schema revision."""
 
 import re
 from importlib.resources import files
@@ -11,17 +11,21 @@ _MIGRATION = re.compile(r"(\d{4})_\w+\.py")
 
 
 class UnknownSchemaError(Exception):
-    """No migration of this version leads from the database's schema to the present one."""
+    """This version has no migration path from the database's revision."""
 
 
 def revisions() -> list[str]:
-    """The revisions that this version knows, oldest first: migrations are files that begin with theirs."""
+    """Return the revisions in `versions`, oldest first."""
     names = (script.name for script in (files("orchestrator.migrations") / "versions").iterdir())
     return sorted(found[1] for name in names if (found := _MIGRATION.fullmatch(name)))
 
 
 def read_revision(connection: Connection) -> str | None:
-    """The revision that a database has; None when it was never migrated. Raises UnknownSchemaError."""
+    """Return a database's revision, or None if it has no schema yet.
+
+    Raises:
+        UnknownSchemaError: The revision is too old, or newer than this version.
+    """
     if not inspect(connection).has_table("alembic_version"):
         return None
     revision: str | None = connection.scalar(text("SELECT version_num FROM alembic_version"))
@@ -40,7 +44,7 @@ def read_revision(connection: Connection) -> str | None:
 
 
 def is_migrated(database_url: str) -> bool:
-    """Whether the database has the schema of this version. Raises UnknownSchemaError."""
+    """Return whether the database has this version's schema. Raises like `read_revision`."""
     engine = open_engine(database_url)
     try:
         with engine.connect() as connection:

@@ -1,4 +1,4 @@
-"""Whether the process is alive, and whether it can work."""
+"""Liveness and readiness probes."""
 
 from http import HTTPStatus
 from typing import Any
@@ -20,7 +20,7 @@ open_router = APIRouter(tags=["health"], route_class=OpenRoute)
 
 @router.get("/healthz", operation_id="health")
 async def health() -> HealthResponse:
-    """Always 200 while the process answers."""
+    """Liveness probe. Always returns 200 while the process is running."""
     return HealthResponse(status="ok")
 
 
@@ -31,7 +31,7 @@ _NOT_READY: dict[int | str, dict[str, Any]] = {
 
 @open_router.get("/readyz", operation_id="readiness", responses=_NOT_READY)
 def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
-    """200 when requests can be served; 503 names what is not ready."""
+    """Readiness probe. Returns 200 if the hub can serve requests, otherwise 503 with the reasons."""
     try:
         with services.database.read() as unit:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
@@ -39,7 +39,7 @@ def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
             if unit[ProjectionRepository].last_block() is None:
                 not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)
     except DatabaseUnavailableError:
-        not_ready = ("the database does not answer or is not migrated; run `collegium hub doctor`",)
+        not_ready = ("the database is unavailable or is not migrated; run `collegium hub doctor`",)
         warnings = ()
     if not_ready:
         response.status_code = HTTPStatus.SERVICE_UNAVAILABLE

@@ -1,8 +1,7 @@
-"""The log of a process: JSON, a line each, on the standard error stream; readable lines in development.
+"""Structured logging to stderr: JSON lines, or readable text in development.
 
-Everything goes through one pipeline: our modules, which use ``logging``, and every library. A line has the
-time, the level, the logger, the event, and what is bound at the time: a request's or an intent's correlation
-id. Secrets are not logged by anybody; what looks like one is blotted out here all the same.
+Our modules and all libraries log through one pipeline. Each line has the time, level, logger, event and
+correlation id. As a second line of defence, anything that looks like a secret is redacted.
 """
 
 import logging
@@ -16,11 +15,11 @@ from collegium.system.redaction import redact_secrets
 from contracts.sanitize import truncate_middle
 
 _CHATTY = ("httpx", "httpcore", "urllib3", "alembic")
-"""Libraries that write a line for each request that they make."""
+"""Libraries that log every request at INFO level."""
 
 
 def configure_logs(development: bool) -> None:
-    """Send every line of this process through the pipeline, and through nothing else."""
+    """Route all of this process's logging through the pipeline; as text if `development`, else as JSON."""
     root = logging.getLogger()
     root.handlers[:] = [log_handler(development, sys.stderr)]
     root.setLevel(logging.INFO)
@@ -30,7 +29,7 @@ def configure_logs(development: bool) -> None:
 
 
 def log_handler(development: bool, stream: TextIO) -> logging.Handler:
-    """What writes the pipeline's lines to ``stream``."""
+    """Create the logging handler that formats and redacts lines, and writes them to `stream`."""
     handler = logging.StreamHandler(stream)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
@@ -68,10 +67,10 @@ def _renderers(development: bool, stream: TextIO) -> list[Processor]:
 
 
 def _truncate_values(_: WrappedLogger, __: str, line: EventDict) -> EventDict:
-    """The line with what is long cut in its middle: an error may quote all that somebody has sent."""
+    """Shorten long values, because an error message may quote a client's entire input."""
     return {name: truncate_middle(value) if isinstance(value, str) else value for name, value in line.items()}
 
 
 def _without_secrets(_: WrappedLogger, __: str, line: EventDict) -> ProcessorReturnValue:
-    """Of the rendered line: it is the last to see it."""
+    """Redact secrets in the rendered line. Must be the last processor."""
     return redact_secrets(str(line))

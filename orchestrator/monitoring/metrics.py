@@ -1,6 +1,6 @@
-"""What Prometheus is told: requests of this process, and figures of the records and the store at each scrape.
+"""Prometheus metrics for this process's requests, the database and the artifact store.
 
-Labels come from closed sets (operations, phases, statuses, kinds), so that no request can make up a series.
+Label values come from fixed sets, so a client cannot create new time series.
 """
 
 from collections.abc import Iterator, Sequence
@@ -36,30 +36,30 @@ _SETTLED = (IntentStatus.MINED, IntentStatus.FINAL, IntentStatus.REFUSED)
 
 
 class Metrics:
-    """One process's registry."""
+    """The Prometheus registry of one API process."""
 
     def __init__(self, hub: Collector) -> None:
         self.registry = CollectorRegistry()
         self.requests = Counter(
             "collegium_http_requests",
-            "Requests answered, by operation and class of the status.",
+            "HTTP requests by operation and status class.",
             ("operation", "status"),
             registry=self.registry,
         )
         self.latency_s = Histogram(
             "collegium_http_request_seconds",
-            "Time from a request to the beginning of its answer.",
+            "Time until the response starts.",
             ("operation",),
             buckets=_LATENCY_S,
             registry=self.registry,
         )
         ProcessCollector(registry=self.registry)
         self.registry.register(hub)
-        # Some figures are sums over whole tables: whoever scrapes without end has one look at a time.
+        # Some metrics scan whole tables, so concurrent scrapes share one collection.
         self._scrapes = Batcher(self._texts, THREADS)
 
     def text(self) -> bytes:
-        """Everything in the text format. Raises DatabaseUnavailableError after a minute."""
+        """Return all metrics in Prometheus' text format."""
         return self._scrapes.submit(None)
 
     def _texts(self, requests: Sequence[None]) -> list[bytes]:
@@ -68,7 +68,7 @@ class Metrics:
 
 @dataclass(eq=False)
 class HubCollector(Collector):
-    """Reads the hub's figures at each scrape; the database may be down then, which is a figure too."""
+    """Collects the hub's metrics on each scrape, and reports an unavailable database or store as down."""
 
     database: Database
     artifacts: ArtifactStore
@@ -78,12 +78,10 @@ class HubCollector(Collector):
     _usage_unix_s: int = 0
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of one scrape."""
-        yield GaugeMetricFamily(
-            "collegium_event_subscribers", "Listeners to the stream.", self.feed.subscribers
-        )
+        """Yield the metrics of one scrape."""
+        yield GaugeMetricFamily("collegium_event_subscribers", "Open event streams.", self.feed.subscribers)
         for collect_part, name, text in (
-            (self.collect_database, "collegium_database_up", "Whether the records can be read."),
+            (self.collect_database, "collegium_database_up", "Whether the database can be read."),
             (self.collect_store, "collegium_artifact_store_up", "Whether the store can be read."),
         ):
             try:
@@ -94,12 +92,12 @@ class HubCollector(Collector):
             yield from found
 
     def collect_database(self) -> Iterator[Metric]:
-        """One look at the records. Raises DatabaseUnavailableError."""
+        """Yield the metrics that come from the database."""
         with self.database.read() as unit:
             yield from _database_metrics(unit, self.clock.now_unix_s())
 
     def collect_store(self) -> Iterator[Metric]:
-        """What the store holds, at most a minute old: counting visits every file. Raises Unavailable."""
+        """Yield the artifact store's usage. It is cached for a minute, because counting visits every file."""
         now_unix_s = self.clock.now_unix_s()
         if self._usage is None or not 0 <= now_unix_s - self._usage_unix_s < _USAGE_AGE_S:
             self._usage, self._usage_unix_s = self.artifacts.usage(), now_unix_s
@@ -142,7 +140,7 @@ def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
 
 
 def _endpoint_metrics(verdicts: Sequence[EndpointHealth]) -> Iterator[Metric]:
-    """What the worker last found out about the chain's nodes; they are named by their place."""
+    """Yield the results of the worker's latest RPC health checks."""
     sound = {each.name: int(each.fault is None) for each in verdicts}
     text = "Whether the worker found nothing wrong with an RPC endpoint."
     yield _labelled("collegium_rpc_endpoint_healthy", text, "endpoint", sound)
@@ -165,6 +163,6 @@ router = APIRouter(tags=["health"], route_class=AuthenticatedRoute)
 
 @router.get("/metrics", operation_id="get_metrics", response_class=Response)
 def get_metrics(request: Request, _: Caller) -> Response:
-    """Prometheus' text format. How busy a hub is concerns those who have a token."""
+    """Get the hub's metrics in Prometheus' text format. Requires an API token."""
     found: Metrics = request.app.state.metrics
     return Response(found.text(), media_type=CONTENT_TYPE_LATEST)

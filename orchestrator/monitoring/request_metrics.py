@@ -1,7 +1,7 @@
-"""Every request is counted and timed; one that changed something, or was refused, is a line of the log.
+"""Middleware that counts and times requests, and logs those that write or fail.
 
-Strangers may be refused without end: of their requests so many a minute have a line each, and the first line
-of a later minute says how many had none.
+Log lines for unauthenticated clients are rate limited. The first line of the next minute reports how many
+were suppressed.
 """
 
 import logging
@@ -17,14 +17,14 @@ _READS = ("GET", "HEAD", "OPTIONS")
 _METHODS = (*_READS, "POST", "PUT", "PATCH", "DELETE")
 
 MAX_ANONYMOUS_LOG_LINES = 600
-"""In a minute, by one process."""
+"""Per minute and process."""
 _MINUTE_S = 60.0
 
 logger = logging.getLogger(__name__)
 
 
 class RequestMetricsMiddleware:
-    """Counts by operation, never by path: a path is whatever a stranger writes, and may hold a secret."""
+    """Records requests by operation id. Paths are never used: clients choose them, and they may hold secrets."""
 
     def __init__(self, app: ASGIApp, metrics: Metrics) -> None:
         self._app = app
@@ -49,7 +49,7 @@ class RequestMetricsMiddleware:
         try:
             await self._app(scope, receive, send_observed)
         except BaseException:
-            # The server answers with 500 further out, unless the client is gone.
+            # An outer middleware sends the 500 response, unless the client has disconnected.
             if not responded_s:
                 status, responded_s = 500, time.perf_counter()
             raise
@@ -74,7 +74,7 @@ class RequestMetricsMiddleware:
                 logger.info("request", extra=facts)
 
     def _may_write(self, facts: dict[str, object]) -> bool:
-        """Whether another stranger's request has a line; the first of a minute tells of those without."""
+        """Apply the log rate limit, and add the number of suppressed lines to a minute's first line."""
         now_s = monotonic()
         if now_s >= self._minute_ends_s:
             if self._anonymous > MAX_ANONYMOUS_LOG_LINES:

@@ -1,4 +1,4 @@
-"""Traces over OTLP: off without ``otlp_endpoint``; needs the extra ``telemetry``."""
+"""OpenTelemetry tracing over OTLP. Needs `otlp_endpoint` and the `telemetry` extra."""
 
 import os
 from typing import TYPE_CHECKING, Any
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 _QUIET = "healthz,readyz,metrics"
 _ADDRESSES = ("http.url", "url.full", "http.target", "url.path", "url.query")
-"""Attributes that would repeat what a caller wrote into the address, which may be a secret."""
+"""Span attributes that contain the request URL, which may hold a secret."""
 
 
 def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
-    """Send this process's spans to the endpoint in the settings; None without one.
+    """Start exporting this process's spans under the name `service`. Return None if tracing is off.
 
     Raises:
-        SettingsError: the extra is not installed, or the file of authorities is wrong.
+        SettingsError: The extra is not installed, or the CA bundle is invalid.
     """
     if settings.otlp_endpoint is None:
         return None
@@ -46,7 +46,7 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
 
 
 def trace_requests(app: FastAPI, provider: "TracerProvider") -> None:
-    """Make every request of the app a span."""
+    """Create a span for each request to the app, without its URL."""
     from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
 
     FastAPIInstrumentor.instrument_app(

@@ -1,1 +1,1 @@
-"""What the worker warns of: what ends soon, and what keeps rounds from being requested."""
+"""Operational alerts from the worker, such as expiring certificates or low gas."""

@@ -1,4 +1,4 @@
-"""The table of what the hub's admin should know."""
+"""Database table for operational alerts."""
 
 from sqlalchemy import Text, select
 from sqlalchemy.orm import Mapped, Session, mapped_column
@@ -9,7 +9,7 @@ SUBJECTS = ("approvals", "certificates", "coordinator", "disk", "gas", "nodes", 
 
 
 class AlertRecord(Record):
-    """What is wrong with a subject, or soon will be. Anybody may read it, so it names no file."""
+    """The current alert on one subject. It is public through `/readyz`, so it must not contain paths."""
 
     __tablename__ = "alerts"
 
@@ -18,7 +18,7 @@ class AlertRecord(Record):
 
 
 def load_alerts(unit: Session) -> dict[str, str]:
-    """The sentences by subject."""
+    """Return the current alert messages, keyed by subject."""
     return {
         each.subject: each.message for each in unit.scalars(select(AlertRecord).order_by(AlertRecord.subject))
     }

@@ -1,1 +1,1 @@
-"""Which of several workers acts."""
+"""Leader election among workers."""

@@ -1,8 +1,8 @@
-"""Holds the worker's lease, and lets nothing through that is not done under it.
+"""The worker's lease, with fencing tokens.
 
-Every time the lease changes hands its fence grows by one. What a worker writes it writes under its fence, in
-the same transaction: a worker that lost the lease without noticing (it slept, or its clock is wrong) writes
-nothing any more.
+The fence increases whenever the lease changes hands, and every write transaction checks it. A worker that
+lost the lease without noticing (because it was suspended, or its clock is wrong) can therefore no longer
+write.
 """
 
 import logging
@@ -28,7 +28,7 @@ Port = TypeVar("Port")
 
 
 class LeaseLostError(OrchestratorError):
-    """Another worker acts now."""
+    """Another worker has taken the lease."""
 
     code = "lease_lost"
 
@@ -36,10 +36,20 @@ class LeaseLostError(OrchestratorError):
 def claim_lease(
     known: Lease | None, holder: str, fence: int | None, now_unix_s: int, duration_s: int
 ) -> Lease | None:
-    """The lease that a worker gets that last held ``fence``; None while it is another's.
+    """Decide whether a worker may take or renew the lease.
 
-    Who still has it keeps it, also when it ran out and nobody came. A worker that has just been started gets
-    that of its own name at once: its predecessor is dead, or shut out by the new fence.
+    The holder can renew even after expiry, if nobody took over. A newly started worker takes over a lease
+    with its own name at once: its predecessor is dead, or is locked out by the new fence.
+
+    Args:
+        known: The stored lease, if any.
+        holder: The worker's name.
+        fence: The fence that the worker last held, or None if it has just started.
+        now_unix_s: Current time.
+        duration_s: Duration of the new lease.
+
+    Returns:
+        The lease to store, or None if another worker holds it.
     """
     expires_unix_s = now_unix_s + duration_s
     if known is None:
@@ -54,7 +64,7 @@ def claim_lease(
 
 @dataclass
 class WorkerLease:
-    """One worker's hold on the lease."""
+    """One worker's handle on the lease."""
 
     database: Database
     clock: Clock
@@ -64,13 +74,13 @@ class WorkerLease:
     _seen: tuple[tuple[int, int], int] | None = field(default=None, init=False)
     _has_logged_standby: bool = field(default=False, init=False)
     _memory: threading.Lock = field(default_factory=threading.Lock, init=False)
-    """What was just taken is not forgotten by a thread that found the one before lost."""
+    """Keeps a thread that noticed an earlier loss from overwriting a newly acquired lease."""
 
     def hold(self) -> bool:
-        """Take the lease or keep it; False while it is another worker's."""
+        """Acquire or renew the lease. Return False if another worker holds it."""
         now_unix_s = self.clock.now_unix_s()
         held = self._lease
-        # Written again when a third of it has passed: every write waits for the disk.
+        # Renew only after a third of the duration, because each write waits for the disk.
         if held is not None and held.expires_unix_s - now_unix_s > self.duration_s * 2 // 3:
             return True
         with self.database.write() as unit:
@@ -81,20 +91,22 @@ class WorkerLease:
             if lease is not None:
                 unit.merge(lease)
         if lease is None:
-            # No longer a worker that was just started: from now on it waits like any other.
+            # Fence 0 marks a worker that is no longer newly started, so it must wait for expiry.
             self._lease = Lease(self.holder, 0, 0)
             if not self._has_logged_standby:
                 logger.warning("%s holds the lease: standing by", known.holder if known else "nobody")
             self._has_logged_standby = True
             return False
         if held is None or held.fence != lease.fence:
-            logger.info("the lease is ours: %s, fence %d", self.holder, lease.fence)
+            logger.info("acquired the lease as %s, fence %d", self.holder, lease.fence)
         with self._memory:
             self._lease, self._has_logged_standby = lease, False
         return True
 
     def _by_own_clock(self, known: Lease, now_unix_s: int) -> Lease:
-        """The lease, which ends ``duration_s`` after it was seen renewed, however far its clock is ahead."""
+        """Cap the lease's expiry at `duration_s` after its renewal was seen, in case its holder's clock is
+        ahead.
+        """
         renewal = (known.fence, known.expires_unix_s)
         if self._seen is None or self._seen[0] != renewal:
             ahead_s = known.expires_unix_s - self.duration_s - now_unix_s
@@ -105,9 +117,9 @@ class WorkerLease:
 
     @contextmanager
     def seized(self) -> Iterator[None]:
-        """Keep every worker from acting within the block, also the one that holds the lease.
+        """Take the lease by force for the duration of the block.
 
-        That one finds out when it writes next, and takes the lease again after the block.
+        The previous holder notices at its next write, and can take the lease again afterwards.
         """
         with self.database.write() as unit:
             known = unit.get(Lease, ONLY_ROW)
@@ -121,9 +133,9 @@ class WorkerLease:
             self.release()
 
     def require(self, unit: UnitOfWork) -> None:
-        """Refuse to go on under a lease that another worker has taken. Raises LeaseLostError."""
+        """Check the fence within a transaction, and raise `LeaseLostError` if it has changed."""
         held = self._lease
-        # Not by the ORM, which takes several times as long: this is asked in every transaction.
+        # Bypass the ORM, which is several times slower: this runs in every transaction.
         if held is None or unit.connection().scalar(_FENCE) != held.fence:
             with self._memory:
                 if self._lease is held:
@@ -131,7 +143,7 @@ class WorkerLease:
             raise LeaseLostError("another worker has taken the lease")
 
     def guard(self, port: Port, *methods: str) -> Port:
-        """The port, whose methods that act on the world raise LeaseLostError once another worker acts."""
+        """Wrap an object so that the named methods first check the lease, or raise `LeaseLostError`."""
 
         def require() -> None:
             with self.database.read() as unit:
@@ -140,7 +152,7 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, require))
 
     def renewed_by(self, port: Port, *methods: str) -> Port:
-        """The port, whose methods renew the lease or raise LeaseLostError: for work that outlasts a lease."""
+        """Wrap an object so that the named methods first renew the lease. Use it for long-running work."""
 
         def renew() -> None:
             if not self.hold():
@@ -149,7 +161,7 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, renew))
 
     def release(self) -> None:
-        """Let another worker take over at once."""
+        """Release the lease, so that another worker can take over at once."""
         if self._lease is None:
             return
         with self.database.write() as unit:
@@ -161,25 +173,25 @@ class WorkerLease:
 
 @dataclass(frozen=True)
 class LeasedDatabase:
-    """``Database`` whose writes are all done under the lease, or not at all."""
+    """A `Database` whose write transactions commit only while the lease is held."""
 
     database: Database
     lease: WorkerLease
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
-        """A unit that changes nothing."""
+        """Open a read-only transaction."""
         return self.database.read()
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        """A unit that is committed under the lease. Raises LeaseLostError."""
+        """Open a write transaction, or raise `LeaseLostError`."""
         with self.database.write() as unit:
             self.lease.require(unit)
             yield unit
 
 
 class _Checked:
-    """Stands in for a port, and runs a check before each call of some of its methods."""
+    """Proxy that runs a check before each call of the given methods."""
 
     def __init__(self, port: object, methods: Sequence[str], check: Callable[[], None]) -> None:
         assert all(hasattr(port, name) for name in methods), "a misspelt method would go unchecked"

@@ -1,4 +1,4 @@
-"""The table of the worker's lease."""
+"""Database table for the worker's lease."""
 
 from sqlalchemy import String
 from sqlalchemy.orm import Mapped, mapped_column
@@ -9,7 +9,7 @@ ONLY_ROW = 1
 
 
 class Lease(Record):
-    """Who may act, until when, and the how manieth holder this is; one row."""
+    """The single row that holds the lease's owner, fencing token and expiry."""
 
     __tablename__ = "worker_lease"
 

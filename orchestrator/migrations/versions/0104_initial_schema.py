@@ -1,4 +1,4 @@
-"""The first schema. No database is older, so nothing leads to it: ``migrate`` makes it from the tables."""
+"""The initial schema. It has no upgrade step: `migrate` creates it from the table definitions."""
 
 # Databases from before the first release have lower numbers, and must not pass for migrated.
 revision = "0104"
