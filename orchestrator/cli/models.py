@@ -78,4 +78,5 @@ def remove_template(
 
 def _format_template(template: "TaskTemplateResponse") -> str:
     rank = f" of rank {template.rank}" if template.rank else ""
-    return f"{template.offer}  {template.base_model}, {template.method}{rank}, at most {template.max_tokens} tokens"
+    details = f"{template.base_model}, {template.method}{rank}, at most {template.max_tokens} tokens"
+    return f"{template.offer}  {details}"

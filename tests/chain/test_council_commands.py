@@ -106,7 +106,9 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
         result = typed("council sign action --key-file b", answer)
         assert (result.exit_code, Path("action").read_bytes()) == (3, forged)
     assert f"Make {NODE} a member of the council; from then on 1 of" in result.stderr
-    assert f"Signed by the key of {MEMBERS[0]}.\nNOT proven: that {MEMBERS[2]} signed." in result.stderr
+    assert (
+        f"Signed by the key of {MEMBERS[0]}.\nNOT verified: the signature of {MEMBERS[2]}." in result.stderr
+    )
     other_gate = CreateTask(terms=DEFAULT_TERMS.model_copy(update={"gate": NODE}))
     for change, words in (
         ({"chain_id": 1}, "chain"),
@@ -128,7 +130,7 @@ def test_a_wrong_draft_says_what_there_is(world: World) -> None:
         ("create_task terms=terms", "at least 2000 seconds"),
         ("stop task=1", "pause, unpause"),
         ("void_round task=1", "takes task, round"),
-        (f"dismiss node=0x{MEMBERS[0][2:].swapcase()}", "mistyped"),
+        (f"dismiss node=0x{MEMBERS[0][2:].swapcase()}", "checksum"),
     ):
         fails(f"council draft {given} --out action", 2, words)
 
@@ -158,7 +160,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
         approved = done(f"council approve {digest} --key-file c --wait", "yes\n")
         assert approved["task"] == done(create)["task"] == 1
-        assert ": active, 0 of 7 rounds" in typed("task list").stderr
+        assert ": active, 0 of 7 rounds" in CliRunner().invoke(app, ["task", "list"]).stdout
         assert done("models list")["items"] == []
         fails("task unpause --task 1 --token-file admin", 3, "not paused")
         cancel = GovernanceActionResponse.model_validate(done("task cancel --task 1 --token-file admin"))
@@ -166,8 +168,8 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         done(f"council discard {cancel.action} --token-file admin")
         assert len(done("council list")["items"]) == 1
         monkeypatch.setattr(Client, "action", lambda *_: cancel.model_copy(update={"action": digest}))
-        fails(f"council fetch {digest} --out swapped", 1, "another order")
-        fails(f"council approve {digest} --key-file a --yes", 1, "another order")
+        fails(f"council fetch {digest} --out swapped", 1, cancel.action)
+        fails(f"council approve {digest} --key-file a --yes", 1, cancel.action)
         assert not Path("swapped").exists()
 
 

@@ -105,7 +105,7 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
         patch.setattr(restore, "migrate", _die)
         hub.done("hub", "restore", backup, "--replace")
-    assert "restore has not ended" in hub.refused(2, "hub", "init")
+    assert "`collegium hub restore`" in hub.refused(2, "hub", "init")
     hub.done("hub", "restore", backup)
 
     assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT

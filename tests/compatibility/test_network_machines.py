@@ -376,7 +376,7 @@ def test_root_gives_each_part_a_user_of_its_own(
     until(lambda: is_let_in(machine, home), PATIENCE_S, "the hospital")
     until(lambda: parts_of(running, "signer"), PATIENCE_S, "the signer")
     said = machine.says("node", "doctor")
-    assert "ok     node: it runs" in said
+    assert "ok     node: running" in said
     assert "ok     hospitals: all are connected: nord" in said
     nvflare = "tier_local.nvflare_patches.filtered_process"
     parts = (*parts_of(running, "signer"), *parts_of(running, nvflare), *parts_of(site, nvflare))

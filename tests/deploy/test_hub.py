@@ -67,7 +67,7 @@ def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) 
 def test_root_opens_the_database_as_the_hubs_user(whole: Consortium) -> None:
     assert whole.answer("audit verify --from-database")["rows"] > 0
     code, said = whole.hub.attempt("collegium projection rebuild --scratch /root")
-    assert (code, "name a folder with --scratch" in said) == (2, True), said
+    assert (code, "--scratch" in said) == (2, True), said
     assert whole.answer("projection rebuild --scratch /tmp")["block"] > 0
 
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 app = CommandGroup(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
 
 _DAY_S = 86_400
+_CONSENT_TTL_S = 14 * _DAY_S
 _REMEDIES = {
     "NotInGroup": "the new owner must be an admitted node of this group; consent to its admission first",
     "ZeroAddress": "the zero address is not allowed",
@@ -90,8 +91,9 @@ def consent(
     node: Annotated[str, typer.Option(help="The account of the node that may join.")],
     files: OwnerFiles,
     signer: Annotated[str | None, typer.Option(help="Its signing key's address. Default: --node.")] = None,
-    expires_in_s: Annotated[int, typer.Option(min=60, help="Seconds until the consent expires.")] = 14
-    * _DAY_S,
+    expires_in_s: Annotated[
+        int, typer.Option(min=60, help="Seconds until the consent expires.")
+    ] = _CONSENT_TTL_S,
 ) -> CommandResult:
     """Allow the council to admit one node to your group. It shares your seat and can lose your points."""
     from contracts.protocol.messages import GroupConsent

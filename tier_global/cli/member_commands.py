@@ -156,9 +156,9 @@ def leave(
         tasks = member.leave(load_signing_key(settings), _expiry_unix_s(expires_in_s))
     print_result(
         {"node": settings.address, "revoked": tasks},
-        f"{settings.address} no longer approves any task; you can stop the node. Keep its key, to which points "
-        "and collateral are paid. Once your pay has arrived (it is held while a group's owner is dismissed), "
-        "the hub's admin ends the membership: collegium enrolment end",
+        f"{settings.address} no longer approves any task; you can stop the node. Keep its key: points and "
+        "collateral are paid to it. Once your pay has arrived (it is held while a group's owner is "
+        "dismissed), the hub's admin ends the membership with `collegium enrolment end`",
         as_json,
     )
 
@@ -179,27 +179,27 @@ def fetch(
         from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
         with _signed_in(config) as (settings, token):
-            task_state = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
+            state = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
             # Both calls load and cache the certificates named in the settings, which root must not read.
             hub = connect_hub(settings, token)
             load_ssl_context()
-        if task_state.parent_digest == task_state.terms.initial_adapter_digest:
-            text = f"no round of task {task} is final yet ({task_state.rounds_played} were played); try again later"
+        if state.parent_digest == state.terms.initial_adapter_digest:
+            text = f"no round of task {task} is final yet ({state.rounds_played} played); try again later"
             fail(ExitCode.REFUSED, text, as_json)
         spec, adapter = out / "task.json", out / "adapter.safetensors"
         create_folders(out)
         require_root_only(out)
-        hub.download(task_state.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
-        hub.download(task_state.parent_digest, adapter, MAX_ARTIFACT_BYTES)
+        hub.download(state.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
+        hub.download(state.parent_digest, adapter, MAX_ARTIFACT_BYTES)
     print_result(
         {
             "task": str(spec),
             "adapter": str(adapter),
-            "digest": task_state.parent_digest,
-            "is_over": task_state.is_over,
+            "digest": state.parent_digest,
+            "is_over": state.is_over,
         },
-        f"{adapter} is the adapter of task {task} after {task_state.rounds_played} of {task_state.terms.rounds} rounds "
-        f"({task_state.parent_digest}); `collegium local chat` and `export` load it with --task {spec}",
+        f"{adapter} is the adapter of task {task} after {state.rounds_played} of {state.terms.rounds} rounds "
+        f"({state.parent_digest}); `collegium local chat` and `export` load it with --task {spec}",
         as_json,
     )
 

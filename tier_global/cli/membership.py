@@ -70,7 +70,7 @@ class TaskReview:
         if funding:
             lines += [
                 f"The pool holds {funding.pool:,} base units of the token {funding.token}.",
-                f"Your group's points are paid to {funding.payee}; collateral returns to this node's account.",
+                f"Your group's points are paid to {funding.payee}; collateral returns to the node's account.",
             ]
         if self.foreign_owner:
             lines.append(
@@ -100,7 +100,7 @@ class Member:
 
     @classmethod
     def from_config(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
-        """Create a `Member` from the node's settings; raise `SetupError` if its deployment file is invalid."""
+        """Create a `Member` from the node's settings; raise `SetupError` for a bad deployment file."""
         deployment = read_deployment(config)
         return cls(
             address=config.address,

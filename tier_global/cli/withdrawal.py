@@ -44,8 +44,8 @@ def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
 
 def format_withdrawal(withdrawal: WithdrawalResponse) -> str:
     """Format a recorded withdrawal and the models that it affects for the terminal."""
-    head = f"withdrawal {withdrawal.id}: {withdrawal.records} records, task {withdrawal.task}, from round {withdrawal.first_round}"
-    lines = [head]
+    scope = f"{withdrawal.records} records, task {withdrawal.task}, from round {withdrawal.first_round}"
+    lines = [f"withdrawal {withdrawal.id}: {scope}"]
     if (before := withdrawal.last_model_before) is None:
         lines.append("No shared model is derived from them: none of your updates has been accepted since.")
     else:
@@ -55,8 +55,9 @@ def format_withdrawal(withdrawal: WithdrawalResponse) -> str:
             f"The last unaffected model is that of round {before.round}: {before.digest}",
         ]
     if withdrawal.published_rounds:
+        rounds = ", ".join(map(str, withdrawal.published_rounds))
         lines += [
-            f"Your proposals in these rounds are published: {', '.join(map(str, withdrawal.published_rounds))}.",
+            f"Your proposals in these rounds are published: {rounds}.",
             "Accepted or not, every member can still download them and any aggregate computed from them.",
         ]
     if before is not None or withdrawal.published_rounds:

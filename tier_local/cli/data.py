@@ -21,7 +21,7 @@ FilesArgument = Annotated[
 ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
-        metavar="FIELD=COLUMN",
+        metavar="ROLE=NAME",
         help="Map a field to a column: prompt=Question, completion=Reply, stratum=Ward, options=a,b,c,d.",
     ),
 ]

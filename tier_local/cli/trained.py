@@ -150,7 +150,7 @@ def chat(
     compare: Annotated[bool, typer.Option(help="Also show the base model's completion.")] = False,
     threads: ThreadsOption = None,
 ) -> None:
-    """Chat with a model in the terminal, or pipe in one prompt: echo Why? | collegium local chat …"""
+    """Chat with a model in the terminal, or pipe one prompt to stdin."""
     from tier_local.runners import commands
 
     with handle_errors(False):
@@ -256,5 +256,5 @@ def _format_report(report: "EvaluationReport") -> str:
 
 def _format_interval(interval: "Interval", sign: str = "") -> str:
     if interval.low is None or interval.high is None:
-        return f"{found.value:{sign}.3f} [too few distinct values]"
-    return f"{found.value:{sign}.3f} [{found.low:{sign}.3f}, {found.high:{sign}.3f}]"
+        return f"{interval.value:{sign}.3f} [too few distinct values]"
+    return f"{interval.value:{sign}.3f} [{interval.low:{sign}.3f}, {interval.high:{sign}.3f}]"

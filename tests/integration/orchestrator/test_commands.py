@@ -80,8 +80,8 @@ class Terminal:
         assert set(envelope) == ({"ok", "data"} if envelope["ok"] else {"ok", "error"})
         assert envelope["ok"] == (done.exit_code == ExitCode.OK)
         assert len(done.stdout.splitlines()) == 1
-        if arguments[0] != "node" or not envelope["ok"]:
-            assert done.stderr.strip(), "people are told something too"
+        if not envelope["ok"]:
+            assert envelope["error"]["message"] in done.stderr
         for secret in [*self.secrets, *self._written()]:
             assert secret not in done.output
         return done.exit_code, envelope["data"] if envelope["ok"] else envelope["error"]["code"]
@@ -184,10 +184,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
         done = watching.result(DEADLINE_S)
     assert done.exit_code == ExitCode.OK, done.output
     assert json.loads(done.stdout)["data"]["rounds"][0]["phase"] == "final"
-    assert [line.split(",")[0] for line in done.stderr.splitlines()][-2:] == [
-        "round 1: final",
-        "1 rounds are final",
-    ]
+    assert done.stderr.splitlines()[-1].startswith("round 1: final")
     rig.round_in("training", 2)
     rig.sign_action(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)

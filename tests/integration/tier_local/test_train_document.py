@@ -48,7 +48,7 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     assert (tmp_path / "hospital" / "heldout.jsonl").is_file()
     assert (tmp_path / "task" / "task.json").is_file()
     assert list((tmp_path / "curves").rglob("events.out.tfevents.*"))
-    assert "against base: " in done.stdout
-    assert "always the commonest answer: accuracy 1.000" in done.stdout
+    assert "vs. base: " in done.stdout
+    assert "majority baseline: accuracy 1.000" in done.stdout
     assert (tmp_path / "my-trained-model" / "model.safetensors").is_file()
     assert (tmp_path / "my-adapter" / "adapter_model.safetensors").is_file()

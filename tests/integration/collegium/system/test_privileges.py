@@ -45,6 +45,7 @@ from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, settings_of
+from tests.support.job_commands import run_job_command
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
@@ -329,10 +330,11 @@ def test_root_sends_the_hub_no_secret_in_place_of_a_token(top: Path, monkeypatch
 
 def test_root_refuses_a_users_path_on_the_command_line(top: Path) -> None:
     theirs = str(link(top / "users/link", top / "secret"))
-    for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs]):
+    job = ["local", "network", "policy", "--network", os.devnull, "--out", theirs]
+    for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "root does not use" in result.stderr) == (2, True)
-    assert inner_cli.main(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
+    assert run_job_command(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
 
 
 def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -367,7 +369,9 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
     def exempt(name: str, command: click.Command | None) -> Iterator[str]:
         assert command is not None
         if isinstance(command, plugins._LazyCommand):
-            command = plugins._load(command._entry)
+            command = plugins.load_command(name)
+        if command.callback is not None and command.callback.__module__ == inner_cli.__name__:
+            return  # These check their paths themselves; see the test of paths on the command line.
         for each in command.params:
             if isinstance(each.type, click.Path) and not isinstance(each.type, plugins._RootOnlyPath):
                 yield f"{name} {each.name}"

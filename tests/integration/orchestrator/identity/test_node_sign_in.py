@@ -200,7 +200,7 @@ def test_strangers_get_no_challenge(rig: Rig) -> None:
 
 
 def test_a_node_signs_for_the_hub_that_it_dialled_only(rig: Rig) -> None:
-    with pytest.raises(NodeRefusalError, match="calls itself"):
+    with pytest.raises(NodeRefusalError, match="identifies itself"):
         sign_in(rig, url="http://other.test")
 
 

@@ -94,7 +94,7 @@ def test_long_answers_in_wards_become_a_task_of_conversations(
     assert drafted.returncode == 0, drafted.stderr
     again = collegium(tmp_path, "task", "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
     assert again.returncode == 2
-    assert "a new file is needed" in again.stderr
+    assert "--out task.toml" in again.stderr
     shown = collegium(
         tmp_path, "local", "data", "check", "notes.json", "--task", "task.toml", *cache, "--show", 3
     )

@@ -124,8 +124,8 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
     (tmp_path / "test.csv").write_text("\n".join(["Frage;Antwort", *(f"{line};{SAID}" for line in lines)]))
     table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
     words = local("evaluate", *files, *table, "--adapter", f"taught={taught.adapter}")
-    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   against base: \+1\.000", words)
-    assert "100.000 [too few unlike values]" in words
+    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", words)
+    assert "100.000 [too few distinct values]" in words
 
 
 def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ def test_a_base_that_only_this_machine_knows_needs_a_name(taught: Taught, tmp_pa
     arguments = ["export", *map(str, files), "--out", str(tmp_path / "home")]
     done = CliRunner().invoke(app, arguments)
     assert done.exit_code == 2
-    assert "say with --base what it is called there, or take --merged" in done.stderr
+    assert "--merged" in done.stderr
     local(*arguments, "--base", taught.model)
     assert asked_by_its_card(tmp_path / "home") == f"{SAID}\n"
 

@@ -57,7 +57,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
     said = "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    assert done.stderr == f"tier_local: {said}\n"
+    assert done.stderr == f"error: {said}\n"
     failure = json.loads((out / "failure.json").read_bytes())
     assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
     assert not (out / "adapter.safetensors").exists()

@@ -279,7 +279,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
     said = "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    assert (refused.returncode, refused.stderr) == (3, f"tier_local: {said}\n")
+    assert (refused.returncode, refused.stderr) == (3, f"error: {said}\n")
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
     assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
     assert _last_departure(federation, "hospital-2").payloads[0].kind == "refusal"
@@ -291,7 +291,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     finally:
         site.write(folder / "hospital-2.json")
     assert without.returncode == 3
-    assert without.stderr.startswith("tier_local: site hospital-2: policy rule policy_file: ")
+    assert without.stderr.startswith("error: site hospital-2: policy rule policy_file: ")
 
     federation.change_policy("hospital-2")
     digests = {name: read_policy(federation.policy_file(name)).digest for name in SITES}
@@ -312,7 +312,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     finally:
         federation.change_policy("hospital-2")
     assert changed.returncode == 3
-    assert changed.stderr.startswith("tier_local: site hospital-2: policy rule policy_changed: ")
+    assert changed.stderr.startswith("error: site hospital-2: policy rule policy_changed: ")
 
 
 def _last_departure(federation: Federation, site: str) -> EgressEvent:

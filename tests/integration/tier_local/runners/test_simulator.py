@@ -165,7 +165,7 @@ def test_a_deadline_ends_the_job(endless: LocalWorld, tmp_path: Path) -> None:
     job = RunningJob(endless, tmp_path, "--deadline-unix-s", str(time.time() + 12))
     assert job.process.wait(DEADLINE_SECONDS) == 4
     assert job.process.stderr is not None
-    assert job.process.stderr.read() == "tier_local: the deadline passed before the job was done\n"
+    assert job.process.stderr.read() == "error: the deadline passed before the job was done\n"
     job.wait_until_gone()
 
 

@@ -4,16 +4,20 @@ import json
 import os
 import subprocess
 import sys
-from importlib.metadata import EntryPoint, version
+from importlib.metadata import EntryPoint, entry_points, version
 from pathlib import Path
 
 import pytest
 import typer
+from pydantic import BaseModel
+from typer.core import TyperArgument
 from typer.testing import CliRunner
 
 from collegium.cli import main, plugins
+from collegium.cli.catalog import CATALOG
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
+from collegium.cli.output import CommandGroup, list_result
 from orchestrator.migrations.migrate import migrate
 
 runner = CliRunner()
@@ -51,9 +55,11 @@ def other_packages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
     monkeypatch.setitem(sys.modules, "commands_of_tests", sys.modules[__name__])
     entries = (
-        Recorded("example", "commands_of_tests:example", plugins.GROUP),
-        Recorded("node", "commands_of_tests:node_commands", plugins.GROUP),
-        Recorded("absent", "package_that_is_absent.cli:app", plugins.GROUP),
+        Recorded("example", "commands_of_tests:example", plugins.ENTRY_POINT_GROUP),
+        Recorded("node", "orchestrator.cli.node:app", plugins.ENTRY_POINT_GROUP),
+        Recorded("hub", "package_that_is_absent.cli:app", plugins.ENTRY_POINT_GROUP),
+        Recorded("node.plugin", "commands_of_tests:node_commands", plugins.ENTRY_POINT_GROUP),
+        Recorded("absent", "package_that_is_absent.cli:app", plugins.ENTRY_POINT_GROUP),
     )
     monkeypatch.setattr(plugins, "entry_points", lambda group: entries)
     return loaded
@@ -62,7 +68,7 @@ def other_packages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_help_lists_other_packages_without_loading_them(other_packages: list[str]) -> None:
     shown = runner.invoke(app, ["--help"])
     assert shown.exit_code == 0
-    for name in ("serve", "tokens", "example", "absent"):
+    for name in ("node", "hub", "example", "absent"):
         assert name in shown.stdout
     assert other_packages == []
 
@@ -85,7 +91,41 @@ def test_commands_of_both_stand_side_by_side(other_packages: list[str]) -> None:
 def test_a_package_that_is_not_installed(other_packages: list[str]) -> None:
     done = runner.invoke(app, ["absent"])
     assert done.exit_code == ExitCode.FAILED
-    assert "not installed" in done.stderr
+    assert "package_that_is_absent" in done.stderr
+
+
+def test_a_missing_extra_is_named(other_packages: list[str]) -> None:
+    done = runner.invoke(app, ["hub"])
+    assert (done.exit_code, done.stdout) == (ExitCode.FAILED, "")
+    assert "collegium[hub]" in done.stderr
+
+
+def test_a_missing_extra_is_named_when_a_command_imports_it_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "uvicorn", None)
+    done = runner.invoke(app, ["serve"])
+    assert done.exit_code == ExitCode.FAILED
+    assert "collegium[hub]" in done.stderr
+
+
+def test_every_command_has_a_description() -> None:
+    entries = entry_points(group=plugins.ENTRY_POINT_GROUP)
+    assert {entry.name.partition(".")[0] for entry in entries} == CATALOG.keys()
+
+
+def test_every_positional_argument_has_help() -> None:
+    commands = [each for name in CATALOG for each in plugins._walk(plugins.load_command(name))]
+    arguments = [(each, p) for each in commands for p in each.params if isinstance(p, TyperArgument)]
+    assert arguments
+    assert [(each.name, p.name) for each, p in arguments if not p.help] == []
+    assert "Parquet" in runner.invoke(app, ["local", "data", "check", "--help"]).stdout
+
+
+def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    executed: list[str] = []
+    monkeypatch.setattr(os, "execv", lambda _, arguments: executed.extend(arguments))
+    arguments = ["--read", "/srv", "--", "python", "--help"]
+    assert runner.invoke(app, ["sandbox", *arguments]).exit_code == ExitCode.OK
+    assert executed[-6:] == ["collegium.system.sandbox", *arguments]
 
 
 def test_the_version_is_the_packages() -> None:
@@ -98,13 +138,32 @@ def test_an_unknown_command_is_bad_usage(other_packages: list[str]) -> None:
     assert runner.invoke(app, ["node", "nothing"]).exit_code == ExitCode.BAD_INPUT
 
 
-def test_words_go_to_stderr_and_an_envelope_to_stdout_only_with_json(tmp_path: Path) -> None:
+def test_results_go_to_stdout_as_text_or_as_one_envelope(tmp_path: Path) -> None:
     command = ["council", "key", "--out", str(tmp_path / "key")]
     plain = runner.invoke(app, command)
-    assert plain.stdout == ""
+    assert plain.stderr == ""
     envelope = json.loads(runner.invoke(app, [*command, "--json"]).stdout)
     assert envelope["ok"]
-    assert envelope["data"]["address"] in plain.stderr
+    assert envelope["data"]["address"] in plain.stdout
+
+
+def test_errors_go_to_stderr() -> None:
+    done = runner.invoke(app, ["task", "list"])
+    assert (done.exit_code, done.stdout) == (ExitCode.BAD_INPUT, "")
+    assert done.stderr.startswith("error: ")
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
+    class Row(BaseModel):
+        number: int
+
+    rows = [Row(number=number) for number in range(count)]
+    group = CommandGroup()
+    group.result_command("list")(lambda: list_result(rows, lambda row: f"row {row.number}", "none"))
+    done = runner.invoke(group, [])
+    assert done.stdout.splitlines() == [f"row {number}" for number in range(count)]
+    assert done.stderr == ("" if count else "none\n")
 
 
 @pytest.mark.parametrize(
@@ -180,12 +239,22 @@ def test_help_imports_nothing_heavy() -> None:
     assert done.stdout == "[]\n"
 
 
+def test_commands_that_several_roles_share_load_without_any_extra() -> None:
+    optional = ("torch", "nvflare", "flwr", "fastapi", "sqlalchemy", "psutil", "cryptography", "structlog")
+    code = (
+        f"import sys; sys.modules.update(dict.fromkeys({optional}))\n"
+        "from collegium.cli.plugins import load_command\n"
+        "for name in ('node', 'task', 'local', 'council', 'audit', 'models', 'tokens'): load_command(name)"
+    )
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
+
+
 @pytest.mark.skipif(sys.flags.dev_mode, reason="that shows the traceback")
 def test_what_nobody_foresaw_is_a_sentence_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     def failing() -> None:
         raise RuntimeError("postgresql://ada:secret@db is odd\nand more")
 
     monkeypatch.setattr(main, "app", failing)
-    monkeypatch.setattr(main, "spare_imports", lambda: None)
+
     with pytest.raises(SystemExit, match=r"RuntimeError in failing: postgresql://\[redacted\]@db is odd\nTo"):
         main.main()

@@ -11,8 +11,8 @@ import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
 from contracts.digests import ZERO_DIGEST
+from tests.support.job_commands import run_job_command
 from tests.support.task_specs import document
-from tier_local.cli.jobs import main
 
 FOUND_OUT = ("manifest", "initial_adapter_digest")
 
@@ -35,10 +35,10 @@ def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Runs the command, expects bad input, gives the one line."""
 
     def run(*arguments: object) -> str:
-        assert main([str(argument) for argument in arguments]) == 2
+        assert run_job_command([str(argument) for argument in arguments]) == 2
         output = capsys.readouterr()
         assert output.out == ""
-        assert output.err.startswith("tier_local: ")
+        assert output.err.startswith("error: ")
         assert output.err.count("\n") == 1
         return output.err
 

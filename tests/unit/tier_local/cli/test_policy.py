@@ -8,8 +8,8 @@ from typer.testing import CliRunner, Result
 
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
+from tests.support.job_commands import run_job_command
 from tests.support.local_policies import FLOOR, PARENT_DIGEST, Hospital, make_tensors
-from tier_local.cli.jobs import main
 from tier_local.cli.main import app
 from tier_local.policy.description import max_updates_per_year
 from tier_local.policy.egress import LOG_FILE
@@ -104,7 +104,7 @@ def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
 def test_what_left_is_listed_and_verified(left: Hospital) -> None:
     shown = run("egress", "show", left.state)
     assert shown.exit_code == 0
-    for said in ("began 10 steps", "to the server of aurora: adapter of", "ε of the year 4.89", "2 rows"):
+    for said in ("10 training steps", "to the server of aurora: adapter of", "ε 4.89", "2 rows"):
         assert said in shown.stdout
     rows = json.loads(run("egress", "show", left.state, "--json").stdout)["data"]
     assert [row["number"] for row in rows["rows"]] == [1, 2]
@@ -147,7 +147,7 @@ def network_file(hospital: Hospital, **site: object) -> Path:
 def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None:
     out = hospital.folder / "out"
     network = network_file(hospital, policy_file="policy.json", state_folder="state")
-    assert main(["network-policy", "--network", str(network), "--out", str(out)]) == 0
+    assert run_job_command(["network-policy", "--network", str(network), "--out", str(out)]) == 0
     assert json.loads((out / "network-policy.json").read_bytes()) == {
         "schema": "collegium.network-policy/1",
         "sites": {"hospital-1": read_policy(hospital.policy_file).digest},
@@ -156,7 +156,9 @@ def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None
 
 def test_without_policies_the_networks_policy_is_none(hospital: Hospital) -> None:
     out = hospital.folder / "out"
-    assert main(["network-policy", "--network", str(network_file(hospital)), "--out", str(out)]) == 0
+    assert (
+        run_job_command(["network-policy", "--network", str(network_file(hospital)), "--out", str(out)]) == 0
+    )
     assert NetworkPolicy.parse((out / "network-policy.json").read_bytes()).digest == ZERO_DIGEST
 
 
@@ -164,7 +166,10 @@ def test_a_policy_without_a_state_folder_is_bad_input(
     hospital: Hospital, capsys: pytest.CaptureFixture[str]
 ) -> None:
     network = network_file(hospital, policy_file="policy.json")
-    assert main(["network-policy", "--network", str(network), "--out", str(hospital.folder / "out")]) == 2
+    assert (
+        run_job_command(["network-policy", "--network", str(network), "--out", str(hospital.folder / "out")])
+        == 2
+    )
     assert "together" in capsys.readouterr().err
 
 
@@ -175,8 +180,8 @@ def test_work_under_another_policy_than_the_approved_one_is_refused(
     out = hospital.folder / "out"
     arguments = ["train", "--spec", str(hospital.folder / "task.json"), "--network", str(network)]
     arguments += ["--parent", str(hospital.folder / "parent"), "--out", str(out)]
-    assert main([*arguments, "--policy-digest", PARENT_DIGEST]) == 3
+    assert run_job_command([*arguments, "--policy-digest", PARENT_DIGEST]) == 3
     failure = json.loads((out / "failure.json").read_bytes())
-    assert capsys.readouterr().err == f"tier_local: {failure['message']}\n"
+    assert capsys.readouterr().err == f"error: {failure['message']}\n"
     assert failure["rule"] == "policy_changed"
     assert failure["message"].startswith("policy rule policy_changed: ")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tier_local.cli import jobs
+from tests.support.job_commands import run_job_command
 from tier_local.job.exchange import OUTCOME_FILE, Outcome
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.runners import commands, production
@@ -81,5 +81,5 @@ def test_the_caller_reads_that_the_disk_is_full(tmp_path: Path, monkeypatch: pyt
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(commands, "write_network_policy", full)
-    assert jobs.main(["network-policy", "--network", "network.json", "--out", str(tmp_path)]) == 1
+    assert run_job_command(["network-policy", "--network", "network.json", "--out", str(tmp_path)]) == 1
     assert "No space left on device" in (tmp_path / "failure.json").read_text()
