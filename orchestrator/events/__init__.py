@@ -1,1 +1,1 @@
-"""What happened, numbered, for whoever follows."""
+"""The hub's event stream: numbered events for the dashboard, API clients and webhooks."""

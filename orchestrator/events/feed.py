@@ -1,7 +1,7 @@
-"""Following what happens, for streams: one look at the records serves every follower.
+"""Fans events out to subscribers, with one database poller for all of them.
 
-The database is the queue, so nothing piles up for a follower that is slow: it is behind, and reads what it
-has missed from the database. Whoever keeps up is served from the newest events, held in memory once.
+The database is the queue, so a slow subscriber uses no memory: it catches up from the database. The others
+are served from a shared buffer of recent events.
 """
 
 import asyncio
@@ -28,13 +28,13 @@ _IDLE_CHECK_S = 1.0
 """How often credentials are checked while there are no events."""
 BATCH = 200
 REPLAY_BURST = 2000
-"""Of the past, for a member's streams together; more than all of the hub's own need after a restart."""
+"""Batches of old events that an account can read before it is rate limited."""
 REPLAY_INTERVAL_S = 0.02
 _NEWEST = 1000
 _LATER_S = 10
 MAX_SUBSCRIBERS = 4000
 MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 1500, "coordinator": 1500, "operator": 50, "auditor": 50}
-"""Streams of one principal. Whatever follows for all of the consortium has a token of the hub's own."""
+"""Maximum number of open streams per account."""
 
 Batch = tuple[StreamEvent, ...]
 
@@ -43,12 +43,12 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class EventFeed:
-    """Gives events as they come, to a bounded number of followers in one event loop.
+    """Streams events to a limited number of subscribers in one event loop.
 
     Args:
-        records: The database.
-        filter_valid: Returns those of some principals whose credentials are still valid. It is called after
-            events are read and before they are handed out, so none that follows a revocation is delivered.
+        database: The hub's database.
+        filter_valid: Returns those principals whose credentials are still valid. It is called between reading
+            and delivering events, so no event that follows a revocation is delivered.
         max_subscribers: Limit on the streams of all principals together.
     """
 
@@ -62,25 +62,25 @@ class EventFeed:
     """Principals whose streams must end, and have not yet."""
     _newest: deque[StreamEvent] = field(default_factory=lambda: deque(maxlen=_NEWEST))
     _polled_id: int | None = None
-    """Every event up to this number is in ``_newest``, or was pushed out of it, or came before it began."""
+    """Id of the last event that the poller has seen."""
     _wakeup: asyncio.Event = field(default_factory=asyncio.Event)
     _poller: asyncio.Task[None] | None = None
     _replay_limiter: RateLimiter = field(default_factory=lambda: RateLimiter(REPLAY_BURST, REPLAY_INTERVAL_S))
     _reading: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(1))
-    """Of the past. More threads read no more in the same time, and keep all requests from the processor."""
+    """Serialises replays. More threads would not read faster, and would starve other requests."""
 
     @property
     def subscribers(self) -> int:
-        """How many follow at the moment."""
+        """Number of open streams."""
         return self._subscribers
 
     def events_after(self, event_id: int, limit: int) -> tuple[StreamEvent, ...]:
-        """What happened after an event, oldest first."""
+        """Return up to `limit` events after an id, oldest first."""
         with self.database.read() as unit:
             return tuple(unit[StreamRepository].after(event_id, limit))
 
     def last_event_id(self) -> int:
-        """The newest event's number; 0 without any."""
+        """Return the id of the newest event, or 0 if there is none."""
         with self.database.read() as unit:
             return unit[StreamRepository].last_id()
 
@@ -88,10 +88,10 @@ class EventFeed:
         limit = MAX_PER_PRINCIPAL[principal.role]
         if self._per_account[principal.account] >= limit:
             raise TooManyRequestsError(
-                f"you follow the events {limit} times already; end one first", _LATER_S
+                f"you already have {limit} event streams open; close one first", _LATER_S
             )
         if self._subscribers >= self.max_subscribers:
-            raise UnavailableError("too many programs follow the events already; try again later")
+            raise UnavailableError("the hub has too many open event streams; try again later")
 
     async def follow(self, after_id: int, principal: Principal) -> AsyncGenerator[Batch]:
         """Yield the events after an id that the principal may see, until its credential is no longer valid.
@@ -114,7 +114,7 @@ class EventFeed:
             last_id, heartbeat_s = after_id, loop.time() + _HEARTBEAT_S
             while True:
                 self._ensure_poller()
-                # Taken before looking, so that what comes in between is not missed.
+                # Take the event object before reading, so that a wake-up in between is not missed.
                 wakeup = self._wakeup
                 events = await self._after(last_id, principal)
                 if principal in self._revoked:
@@ -158,7 +158,7 @@ class EventFeed:
         return events
 
     async def _end_revoked_streams(self) -> None:
-        """Check the credentials of all followers in one read."""
+        """Check the credentials of all subscribers in one read."""
         principals = set(self._streams)
         valid = await asyncio.to_thread(self.filter_valid, principals)
         if revoked := (principals.difference(valid) & self._streams.keys()) - self._revoked:
@@ -166,9 +166,9 @@ class EventFeed:
             self._wake()
 
     def _ensure_poller(self) -> None:
-        """Have somebody look, also when the last one met an error that nobody foresaw."""
+        """Start the poller, or restart it after an unexpected error."""
         if self._poller is not None and self._poller.done() and not self._poller.cancelled():
-            logger.error("looking for events anew", exc_info=self._poller.exception())
+            logger.error("restarting the event poller", exc_info=self._poller.exception())
             self._poller = None
         if self._poller is None:
             self._newest.clear()
@@ -177,13 +177,13 @@ class EventFeed:
             self._poller = asyncio.create_task(self._poll())
 
     async def _poll(self) -> None:
-        """Read what is new for everybody, until nobody follows."""
+        """Poll the database for new events until cancelled."""
         loop, check_s = asyncio.get_running_loop(), 0.0
         while True:
             try:
                 if self._polled_id is None:
                     self._polled_id = await asyncio.to_thread(self.last_event_id)
-                    # What came in until now is in the database only: whoever waits has to look there.
+                    # Earlier events are not in the buffer, so waiting subscribers must read the database.
                     self._wake()
                 events = await asyncio.to_thread(self.events_after, self._polled_id, BATCH)
                 if events or loop.time() >= check_s:

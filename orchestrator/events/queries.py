@@ -1,4 +1,4 @@
-"""What happened, in its table."""
+"""Database queries for the event stream."""
 
 from collections.abc import Collection, Iterable
 
@@ -12,18 +12,18 @@ from orchestrator.web.access.principal import Principal
 
 
 class StreamRepository(Repository):
-    """What happened, for whoever follows."""
+    """Appends and reads events."""
 
     def append(self, announcement: Announcement, now_unix_s: int) -> None:
-        """Add one line."""
+        """Append an event to the stream."""
         self._session.add(
             StreamRow(created_unix_s=now_unix_s, **vars(announcement) | {"facts": dict(announcement.facts)})
         )
-        # Flushed at once, so that lines are numbered in the order they were added.
+        # Flush now, so that ids follow the order of appending.
         self._session.flush()
 
     def after(self, event_id: int, limit: int) -> list[StreamEvent]:
-        """The lines after a number, oldest first."""
+        """Return up to `limit` events after an id, oldest first."""
         query = select(StreamRow).where(StreamRow.id > event_id).order_by(StreamRow.id).limit(limit)
         return [_stream_event(row) for row in self._session.scalars(query)]
 
@@ -35,7 +35,15 @@ class StreamRepository(Repository):
         round_number: int | None = None,
         kinds: Collection[str] = (),
     ) -> list[EventResponse]:
-        """Return the newest events that a reader may see, newest first; filtered by task, round and kinds."""
+        """Return the newest events that a caller may see, newest first.
+
+        Args:
+            reader: The authenticated caller.
+            limit: Maximum number of events.
+            task: Keep only events of this task.
+            round_number: Keep only events of this round.
+            kinds: Keep only these kinds; all if empty.
+        """
         about = {
             name: is_so for name, is_so in (("task", task), ("round", round_number)) if is_so is not None
         }
@@ -47,11 +55,11 @@ class StreamRepository(Repository):
         return list(map(EventResponse.from_source, self._session.scalars(query)))
 
     def last_id(self) -> int:
-        """The newest line's number; 0 without any."""
+        """Return the id of the newest event, or 0 if there is none."""
         return self._session.scalar(select(func.max(StreamRow.id))) or 0
 
     def remove_before(self, unix_s: int, needed: Iterable[int | None]) -> None:
-        """Forget lines from before a time, but none from a needed one on; the newest stays."""
+        """Delete events older than `unix_s`, keeping the newest and all from the lowest `needed` id on."""
         first = min(number for number in (self.last_id(), *needed) if number is not None)
         self._session.execute(
             delete(StreamRow).where(StreamRow.created_unix_s < unix_s, StreamRow.id < first)

@@ -1,4 +1,4 @@
-"""What happens, as server-sent events; a follower that lost its connection resumes by ``Last-Event-ID``."""
+"""REST endpoints for events, including the server-sent event stream."""
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -60,11 +60,11 @@ LastEventId = Annotated[
 async def follow_events(
     services: ServicesOfApp, caller: Caller, after: EventNumber = None, last_event_id: LastEventId = None
 ) -> ClosingStream:
-    """Events after ``Last-Event-ID``, else after ``after``, else from now on.
+    """Stream events as server-sent events.
 
-    The first line says after which event the stream begins, so that a stream that breaks before its first
-    event is resumed where it began. It ends when the token does. An operator gets the events about its own
-    network, and the progress of tasks and rounds.
+    The stream starts after `Last-Event-ID`, else after `after`, else now. Its first line carries that
+    starting id, so even a stream without events can be resumed. It ends when the token expires or is revoked.
+    Operators get their own network's events and the progress of tasks and rounds.
     """
     resume_after = last_event_id if last_event_id is not None else after
     if resume_after is None:
@@ -80,7 +80,7 @@ def list_events(
     task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,
 ) -> ListPage[EventResponse]:
-    """The newest 200 events that the caller may see, newest first, on one page."""
+    """List the latest 200 events that the caller may see, newest first. Not paginated."""
     with services.database.read() as unit:
         return ListPage(
             items=tuple(unit[StreamRepository].newest(caller, 200, task, number)), next_cursor=None
@@ -92,7 +92,7 @@ async def _lines(services: Services, caller: Principal, after: int) -> AsyncGene
         await anext(batches)
         yield f"id: {after}\n\n"
         async for events in batches:
-            # One piece for all of them: with many followers, sending is what costs.
+            # Send one chunk per batch: with many subscribers, sending dominates the cost.
             yield "".join(map(_line, events)) or ": still here\n\n"
 
 

@@ -1,4 +1,4 @@
-"""What people and programs that follow the hub are told, and how the chain's events read to them."""
+"""Event types, their visibility, and the translation of chain events into hub events."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ Fact = str | int | bool | None
 
 @dataclass(frozen=True)
 class Announcement:
-    """A kind, its subjects and a few facts."""
+    """The content of an event: its kind, the task, round and node it concerns, and extra fields."""
 
     kind: str
     task: int | None = None
@@ -23,7 +23,7 @@ class Announcement:
 
 @dataclass(frozen=True)
 class StreamEvent:
-    """One line of what happened, numbered for replay."""
+    """A stored event, with the id from which a stream can be resumed."""
 
     id: int
     created_unix_s: int
@@ -83,15 +83,15 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
     events.Claimed: ("treasury.claimed", "amount", "group"),
     events.Refunded: ("treasury.refunded", "amount", "funder"),
 }
-"""Of each event its kind, then the fields that are told as they are."""
+"""For each chain event: the hub's event kind, then the fields to copy."""
 
 
 def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
-    """What to tell of an event."""
+    """Yield the hub events for one chain event."""
     if isinstance(event, events.RelaySkipped):
         return
     (kind, *names), fields = _EVENT_KINDS[type(event)], vars(event)
-    # An amount is beyond what a number of JSON holds exactly.
+    # Amounts exceed the integers that JSON clients can represent exactly.
     facts: dict[str, Fact] = {name: str(fields[name]) if name == "amount" else fields[name] for name in names}
     match event:
         case events.ActionExecuted():

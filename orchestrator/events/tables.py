@@ -1,4 +1,4 @@
-"""The table of what happened."""
+"""Database table for the event stream."""
 
 from typing import Any
 
@@ -9,11 +9,11 @@ from orchestrator.database.base import Address, Base, RowNumber
 
 
 class StreamRow(Base):
-    """One line of what happened."""
+    """One event."""
 
     __tablename__ = "event_stream"
     is_state = False
-    # A number is never given twice, also not after rows were removed: followers resume by it.
+    # Ids are never reused, even after deletion, because subscribers resume from them.
     __table_args__ = (Index("ix_event_stream_round", "task", "round"), {"sqlite_autoincrement": True})
 
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True)

@@ -1,1 +1,1 @@
-"""Tokens, sessions, and the ways to sign in."""
+"""Authentication: API tokens, sessions, passkeys, single sign-on and node sign-in."""

@@ -1,7 +1,6 @@
-"""Challenges that nobody keeps: all that the hub has to know again is in the nonce, under the hub's own mark.
+"""Stateless sign-in challenges, so that unauthenticated clients can request any number of them.
 
-So strangers can ask for as many as they like, and none is in another's way. A nonce is the node, the second
-at which it ends, some random bits and the mark, written with the letters and digits that a nonce may have.
+A nonce encodes the node's address, the expiry, random bytes and an HMAC, in base 36.
 """
 
 import hmac
@@ -18,19 +17,19 @@ _ADDRESS_BYTES, _TIME_BYTES, _RANDOM_BYTES, _MAC_BYTES = 20, 5, 4, 12
 _PAYLOAD_BYTES = _ADDRESS_BYTES + _TIME_BYTES + _RANDOM_BYTES
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _LENGTH = 64
-"""What 41 bytes need at most, with 36 digits."""
+"""Base-36 digits needed for 41 bytes."""
 
 
 @dataclass(frozen=True)
 class Challenge:
-    """For whom a nonce was made, and when it ends."""
+    """The node that a nonce was issued for, and its expiry."""
 
     node: str
     expires_unix_s: int
 
 
 def challenge_key(database: Database) -> str:
-    """The same for all processes and after a restart. Raises DatabaseUnavailableError."""
+    """Return the HMAC key that all API processes share, creating it on first use."""
     with database.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
         unit.add(kept)
@@ -38,7 +37,7 @@ def challenge_key(database: Database) -> str:
 
 
 def new_nonce(key: str, challenge: Challenge) -> str:
-    """A nonce that ``read_nonce`` knows again."""
+    """Encode a challenge as a nonce, authenticated with `key`."""
     payload = (
         bytes.fromhex(challenge.node[2:])
         + challenge.expires_unix_s.to_bytes(_TIME_BYTES, "big")
@@ -52,7 +51,7 @@ def new_nonce(key: str, challenge: Challenge) -> str:
 
 
 def read_nonce(key: str, nonce: str) -> Challenge | None:
-    """What a nonce is for; None for one that was not made with the key."""
+    """Decode a nonce. Return None if it was not created with `key`. Does not check the expiry."""
     number = int(nonce, len(_DIGITS))
     if len(nonce) != _LENGTH or number.bit_length() > 8 * (_PAYLOAD_BYTES + _MAC_BYTES):
         return None

@@ -1,4 +1,4 @@
-"""Nodes sign in with their signing key: a challenge, one signed answer, a short-lived operator's token."""
+"""Challenge-response sign-in, which gives a node's signing key a short-lived operator token."""
 
 from dataclasses import dataclass
 from functools import cached_property
@@ -28,7 +28,7 @@ _INVALID_CHALLENGE = "this challenge is not known, was used already, or is too o
 
 @dataclass(frozen=True)
 class NodeSignInService:
-    """Challenges and what answers them; ``public_url`` is the address that nodes dial."""
+    """Issues and redeems sign-in challenges. `public_url` is part of the text that nodes sign."""
 
     database: Database
     clock: Clock
@@ -38,11 +38,11 @@ class NodeSignInService:
     signatures: SignatureService
 
     def challenge(self, node: str) -> SignIn:
-        """What the node's signing key is to sign within five minutes.
+        """Create the message that a node's signing key must sign within five minutes.
 
         Raises:
-            NotFoundError: the node was never admitted.
-            NotAllowedError: it was dismissed.
+            NotFoundError: The node was never admitted.
+            NotAllowedError: It was dismissed.
         """
         expires_unix_s = self.clock.now_unix_s() + CHALLENGE_S
         with self.database.read() as unit:
@@ -53,13 +53,13 @@ class NodeSignInService:
         )
 
     def redeem(self, nonce: str, signature: str) -> TokenSecretResponse:
-        """A token for the signed challenge of that nonce, which is used up by it.
+        """Exchange a signed challenge for an operator token. Each challenge works once.
 
         Raises:
-            UnauthenticatedError: the challenge is not the hub's, was used or is too old, or neither the signing
-                key nor, where that is a contract, the contract signed.
-            NotAllowedError: the node was dismissed.
-            TooManyRequestsError, Unavailable: as ``SignatureService.settle``.
+            UnauthenticatedError: The challenge is unknown, used or expired, or the signature is invalid.
+            NotAllowedError: The node was dismissed.
+            TooManyRequestsError: Too many wallet signatures are being checked.
+            UnavailableError: The node's contract wallet cannot be queried.
         """
         parsed = read_nonce(self._key, nonce)
         if parsed is None or self.clock.now_unix_s() >= parsed.expires_unix_s:
@@ -81,7 +81,7 @@ class NodeSignInService:
         return challenge_key(self.database)
 
     def _consume(self, nonce: str, parsed: Challenge) -> None:
-        """Keep what was met until it ends by itself. Raises Unauthenticated when it was met before."""
+        """Mark a challenge as used until it expires, or raise if it already is."""
         holder = Principal(parsed.node, "operator", parsed.expires_unix_s, parsed.node)
         with self.database.write() as unit:
             if find_session(unit, "challenge", nonce) is not None:

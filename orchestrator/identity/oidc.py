@@ -1,7 +1,7 @@
-"""Single sign-on by OpenID Connect: authorization code with PKCE, by Authlib; ID tokens checked by joserfc.
+"""OpenID Connect client: the authorization code flow with PKCE (Authlib and joserfc).
 
-What the provider says is believed only over the addresses of its own discovery document, whose issuer must be
-the configured one. No redirect is followed, and every request has a deadline.
+Only endpoints from the configured issuer's discovery document are used. Redirects are not followed, and every
+request has a timeout.
 """
 
 import logging
@@ -40,7 +40,16 @@ class _Discovery(BaseModel):
 
 @dataclass(frozen=True)
 class OidcProvider:
-    """One OpenID provider, and how the hub is registered there. ``scopes`` beside the usual ones."""
+    """An OpenID Connect provider and the hub's client registration there.
+
+    Attributes:
+        issuer: The provider's issuer URL.
+        client_id: The hub's client id.
+        client_secret: The hub's client secret.
+        role_claim: ID token claim that determines the role.
+        scopes: Scopes in addition to openid, profile and email.
+        allows_http: Accept endpoints without TLS, for development.
+    """
 
     issuer: str
     client_id: str
@@ -50,7 +59,7 @@ class OidcProvider:
     allows_http: bool = False
 
     def begin(self, attempt: OidcAttempt, redirect_url: str) -> str:
-        """Where the browser goes to sign in. Raises Unavailable."""
+        """Return the provider's authorization URL for a sign-in. Raises `UnavailableError`."""
         url = prepare_grant_uri(
             self._discover().authorization_endpoint,
             client_id=self.client_id,
@@ -65,12 +74,20 @@ class OidcProvider:
         return str(url)
 
     def finish(self, attempt: OidcAttempt, redirect_url: str, code: str, issuer: str | None) -> OidcIdentity:
-        """Who came back with ``code``; ``issuer`` as the provider named itself, where it does (RFC 9207).
+        """Exchange an authorization code for the user's verified identity.
 
-        Raises Unauthenticated, Unavailable.
+        Args:
+            attempt: The state, nonce and PKCE verifier of this sign-in.
+            redirect_url: The redirect URL that was passed to `begin`.
+            code: The authorization code.
+            issuer: The callback's `iss` parameter, if present (RFC 9207).
+
+        Raises:
+            UnauthenticatedError: The code or ID token is invalid.
+            UnavailableError: The provider cannot be reached.
         """
         if issuer is not None and issuer != self.issuer:
-            raise UnauthenticatedError("the answer comes from another identity provider")
+            raise UnauthenticatedError("the response comes from another identity provider")
         found = self._discover()
         grant = {"code": code, "code_verifier": attempt.verifier, "redirect_uri": redirect_url}
         tokens = self._request_json(found.token_endpoint, {"grant_type": "authorization_code", **grant})
@@ -113,31 +130,31 @@ class OidcProvider:
                 self._request_json(self.issuer.rstrip("/") + "/.well-known/openid-configuration")
             )
         except ValidationError as error:
-            raise UnavailableError("the identity provider's description cannot be read") from error
+            raise UnavailableError("the identity provider's discovery document cannot be read") from error
         if found.issuer != self.issuer:
-            raise UnavailableError("the identity provider calls itself by another name than the settings")
+            raise UnavailableError("the identity provider's issuer differs from oidc_issuer")
         for url in (found.authorization_endpoint, found.token_endpoint, found.jwks_uri):
             if urlsplit(url).scheme != "https" and not self.allows_http:
                 raise UnavailableError("the identity provider's addresses are not https")
         return found
 
     def _request_json(self, url: str, form: dict[str, str] | None = None) -> Any:
-        """The JSON at an address, or the answer to a form, which may be a refusal."""
+        """GET a URL, or POST a form, and return the JSON body. A POST's 4xx body is returned too."""
         login = (self.client_id, self.client_secret) if form else None
         try:
             with open_client(timeout_s=_TIMEOUT_S) as client:
                 response = client.request("POST" if form else "GET", url, data=form, auth=login)
             if response.status_code != httpx.codes.OK and not (form and response.is_client_error):
-                raise UnavailableError(f"the identity provider answers {response.status_code}")
+                raise UnavailableError(f"the identity provider returned HTTP {response.status_code}")
             return response.json()
         except (httpx.HTTPError, ValueError) as error:
-            # Strangers read the answer, and the reason names machines.
-            logging.getLogger(__name__).warning("the identity provider does not answer: %s", error)
-            raise UnavailableError("the identity provider does not answer") from error
+            # Log the cause but do not return it: it may name internal hosts.
+            logging.getLogger(__name__).warning("the identity provider is not responding: %s", error)
+            raise UnavailableError("the identity provider is not responding") from error
 
 
 def _texts(value: object) -> frozenset[str]:
-    """A claim's texts: it may be one or a list of them."""
+    """Return a claim's string values; it may be one string or a list."""
     if isinstance(value, str):
         return frozenset((value,))
     if isinstance(value, list):

@@ -1,10 +1,10 @@
-"""Passkeys (W3C Web Authentication, Level 3). The library py_webauthn checks what browsers send.
+"""Passkey registration and sign-in (W3C Web Authentication Level 3), using py_webauthn.
 
-What is preserved:
+Invariants:
 
-* A passkey is for the host of ``public_url``, whatever a request's Host header says.
-* A challenge is met once. Until then nothing is kept of it, so strangers fill no table.
-* Only a fresh session of a user adds one, who came by their link or by another passkey.
+* Passkeys are bound to the host of `public_url`, regardless of the request's Host header.
+* A challenge works once. It is stored only after use, so unauthenticated clients cannot fill a table.
+* Adding a passkey needs a fresh session, opened with the user's sign-in link or another passkey.
 """
 
 import json
@@ -44,13 +44,13 @@ CHALLENGE_S = 300
 MAX_PASSKEYS = 10
 _MAX_ID_BYTES = 1023
 _ANYBODY = 0
-# The library lets these through for JSON, CBOR and keys that are malformed.
+# py_webauthn raises these for malformed JSON, CBOR and keys.
 _MALFORMED = (WebAuthnException, ValueError, TypeError, LookupError, AttributeError, RecursionError)
 
 
 @dataclass(frozen=True)
 class PasskeyService:
-    """Begins and finishes both ceremonies. Options and answers are JSON, as browsers have it."""
+    """Runs the WebAuthn registration and authentication ceremonies."""
 
     database: Database
     clock: Clock
@@ -58,7 +58,7 @@ class PasskeyService:
 
     @property
     def is_possible(self) -> bool:
-        """Browsers make passkeys for a name only, and over TLS unless that name is localhost."""
+        """Whether browsers allow passkeys here: that needs a host name, and HTTPS except on localhost."""
         try:
             ip_address(self._host)
         except ValueError:
@@ -66,7 +66,7 @@ class PasskeyService:
         return False
 
     def begin_adding(self, session: Principal) -> Any:
-        """What a browser makes a passkey with. Raises NotAllowedError."""
+        """Return the WebAuthn registration options for the signed-in user. Raises `NotAllowedError`."""
         with self.database.read() as unit:
             user = self._owner(unit, session)
         options = webauthn.generate_registration_options(
@@ -86,14 +86,25 @@ class PasskeyService:
         return json.loads(webauthn.options_to_json(options))
 
     def add(self, session: Principal, response: str, name: str) -> None:
-        """Keep the passkey that a browser has made. Raises NotAllowedError, UnprocessableError, ConflictError."""
+        """Verify and store a new passkey.
+
+        Args:
+            session: The signed-in user, whose session must be fresh.
+            response: The browser's registration response, as JSON.
+            name: The user's name for the passkey.
+
+        Raises:
+            NotAllowedError: The session is too old, or is not a passkey user's.
+            UnprocessableError: The response is invalid.
+            ConflictError: The user has too many passkeys.
+        """
         try:
             credential = parse_registration_credential_json(response)
             challenge = self._verify_challenge(credential.response.client_data_json, session.user or _ANYBODY)
             made = webauthn.verify_registration_response(credential=credential, **self._expected(challenge))
         except _MALFORMED as error:
             raise UnprocessableError(
-                "the browser's answer is no passkey for this hub", code="bad_passkey"
+                "the browser did not return a valid passkey for this hub", code="bad_passkey"
             ) from error
         with self.database.write() as unit:
             user = self._owner(unit, session)
@@ -109,7 +120,7 @@ class PasskeyService:
             )
 
     def begin_signing_in(self) -> Any:
-        """What a browser signs with any passkey that it has for this hub."""
+        """Return the WebAuthn authentication options, for any passkey of this hub."""
         options = webauthn.generate_authentication_options(
             rp_id=self._host,
             challenge=self._challenge(_ANYBODY),
@@ -118,7 +129,7 @@ class PasskeyService:
         return json.loads(webauthn.options_to_json(options))
 
     def authenticate(self, response: str) -> Principal:
-        """Whoever signed the challenge. Raises Unauthenticated."""
+        """Verify a browser's authentication response and return its user. Raises `UnauthenticatedError`."""
         refusal = UnauthenticatedError("this passkey is not known here, or took too long", code="bad_passkey")
         try:
             credential = parse_authentication_credential_json(response)
@@ -157,7 +168,7 @@ class PasskeyService:
         return new_nonce(self._key, made).encode()
 
     def _verify_challenge(self, client_data: bytes, user: int) -> bytes:
-        """The challenge that a browser has answered. Raises ValueError unless it is a good one of ours."""
+        """Return the challenge in the client data, or raise `ValueError` if it is foreign or expired."""
         challenge = parse_client_data_json(client_data).challenge
         made = read_nonce(self._key, challenge.decode()[:100])
         if made is None or made.node != _as_address(user) or self.clock.now_unix_s() >= made.expires_unix_s:
@@ -166,7 +177,7 @@ class PasskeyService:
 
     def _consume(self, unit: UnitOfWork, challenge: bytes, holder: Principal) -> None:
         if find_session(unit, "challenge", challenge.decode()) is not None:
-            raise UnauthenticatedError("this answer of a passkey was used already", code="bad_passkey")
+            raise UnauthenticatedError("this passkey response has already been used", code="bad_passkey")
         now_unix_s = self.clock.now_unix_s()
         met = Principal(holder.name, holder.role, now_unix_s + CHALLENGE_S)
         store_session(unit, "challenge", challenge.decode(), met, now_unix_s)
@@ -190,10 +201,10 @@ class PasskeyService:
 
     @cached_property
     def _key(self) -> str:
-        # Another than the nodes': neither's challenge passes for the other's.
+        # A separate key, so that node and passkey challenges are not interchangeable.
         return f"passkey:{challenge_key(self.database)}"
 
 
 def _as_address(user: int) -> str:
-    """A challenge has room for whom it is for in the form of an address."""
+    """Encode a user id as an address, which is the subject field of a challenge."""
     return to_checksum_address(user.to_bytes(20, "big"))

@@ -54,7 +54,13 @@ def load_nodes(unit: UnitOfWork, holders: Iterable[Principal | TokenRecord]) -> 
 
 
 def filter_valid(unit: UnitOfWork, principals: Collection[Principal], now_unix_s: int) -> set[Principal]:
-    """Return the principals whose token or session is still valid, in at most three queries."""
+    """Return the principals whose token or session is still valid, in at most three queries.
+
+    Args:
+        unit: Database transaction.
+        principals: Callers that were authenticated earlier.
+        now_unix_s: Current time.
+    """
     token_ids = {each.token for each in principals if each.token is not None}
     session_ids = {each.session for each in principals if each.session is not None}
     tokens: dict[int | None, TokenRecord] = {}
@@ -95,10 +101,15 @@ def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
 
 
 def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> list[str]:
-    """Return the ``issuers`` of a credential that ``caller`` creates.
+    """Return the `issuers` for a credential that `caller` is creating.
 
-    Call it in the transaction that stores the credential. The caller is checked again there, so a request
-    that was authenticated just before a revocation cannot leave a credential behind.
+    The caller is checked again, so a request that was authenticated just before a revocation cannot leave a
+    credential behind.
+
+    Args:
+        unit: The write transaction that stores the new credential.
+        caller: The authenticated caller.
+        now_unix_s: Current time.
 
     Raises:
         UnauthenticatedError: The caller's own credential is no longer valid.
@@ -184,5 +195,11 @@ def revoke_node(unit: UnitOfWork, node: str) -> None:
 
 
 def revoke_replaced_signers(unit: UnitOfWork, node: str, signer: str) -> None:
-    """Revoke the tokens obtained with a node's earlier signing keys, so that going back revives none."""
+    """Revoke the tokens obtained with a node's earlier signing keys, so that reusing a key revives none.
+
+    Args:
+        unit: Write transaction.
+        node: Node address.
+        signer: The node's current signing key.
+    """
     unit.execute(delete(TokenRecord).filter_by(node=node).where(TokenRecord.signer != signer))

@@ -1,4 +1,4 @@
-"""Who is signed in at the dashboard: links that open a session, the open ones, and their end."""
+"""REST endpoints for dashboard sessions and sign-in links."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -22,7 +22,7 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 
 @router.get("/v1/sessions")
 def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionResponse]:
-    """The browsers that are signed in, by number; a session that a token opened names it."""
+    """List the open dashboard sessions."""
     return _SESSIONS.to_response(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
 
 
@@ -39,5 +39,5 @@ def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> N
     dependencies=[Depends(mark_no_store)],
 )
 def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketResponse:
-    """Make a single-use link that signs a browser in to the dashboard."""
+    """Create a single-use link that signs a browser in to the dashboard, with the caller's permissions."""
     return services[SessionService].create_link(caller)

@@ -1,7 +1,7 @@
-"""Who may look at the dashboard: sessions and single-use sign-in links, kept hashed.
+"""Dashboard sessions and single-use sign-in links, stored as hashes.
 
-A session has the rights of whoever opened it; one that a token opened ends with that token. Sessions lie in a
-table of their own, so that neither a cookie nor a link ever works as an API token.
+A session has the permissions of whoever opened it, and ends with the API token that opened it, if any.
+Sessions have their own table, so a cookie or link never works as an API token.
 """
 
 import secrets
@@ -86,7 +86,7 @@ class SessionService:
         return record
 
     def authenticate(self, secret: str | None) -> Principal | None:
-        """The session behind a cookie, or None when there is no valid one."""
+        """Return the principal for a session cookie, or None if the session is not valid."""
         if not secret:
             return None
         query = select(SessionRecord, TokenRecord).where(
@@ -104,7 +104,7 @@ class SessionService:
         return _holder(session) if has_token and revocation.is_live(session, node, now_unix_s) else None
 
     def list(self, after: Key | None, limit: int) -> Page[SessionResponse]:
-        """The open sessions, by number."""
+        """Return one page of open sessions, by id."""
         is_open = SessionRecord.expires_unix_s > self.clock.now_unix_s()
         query = select(SessionRecord).filter_by(kind="session").where(is_open)
         with self.database.read() as unit:
@@ -128,12 +128,18 @@ class SessionService:
 def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketResponse:
     """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
 
+    Args:
+        unit: Write transaction.
+        holder: The principal that the session will have.
+        now_unix_s: Current time.
+        issuers: The credentials that the ticket is derived from.
+
     Raises:
         NotAllowedError: The holder's network is dismissed.
     """
     revocation.require_not_dismissed(unit, holder.node)
     ticket = secrets.token_urlsafe(32)
-    # Kept until the end of the session that it may open: that end is bound to the token's own.
+    # The row's expiry is that of the future session; the ticket's own is checked on use.
     store_session(unit, "ticket", ticket, holder, now_unix_s, issuers)
     return TicketResponse(url=f"/login?ticket={ticket}", ttl_s=TICKET_S)
 
@@ -146,7 +152,16 @@ def store_session(
     now_unix_s: int,
     issuers: Sequence[str] = (),
 ) -> None:
-    """Keep a secret's hash for the time of a session, or until the holder's own credential ends."""
+    """Store the hash of a secret for 12 hours, or until the holder's own credential expires.
+
+    Args:
+        unit: Write transaction.
+        kind: A session, a ticket, or a used challenge.
+        secret: The cookie value, ticket or nonce.
+        holder: The principal that the secret stands for.
+        now_unix_s: Current time.
+        issuers: The credentials that it is derived from.
+    """
     record = SessionRecord(
         kind=kind,
         secret_hash=_hash(kind, secret),
@@ -166,7 +181,13 @@ def store_session(
 
 
 def find_session(unit: UnitOfWork, kind: SessionKind, secret: str) -> SessionRecord | None:
-    """What is kept of a secret, ended or not."""
+    """Look up the row for a secret, whether or not it has expired.
+
+    Args:
+        unit: Database transaction.
+        kind: A session, a ticket, or a used challenge.
+        secret: The cookie value, ticket or nonce.
+    """
     return unit.scalar(select(SessionRecord).filter_by(kind=kind, secret_hash=_hash(kind, secret)))
 
 

@@ -1,4 +1,4 @@
-"""Nodes sign in: a challenge, and a token for whoever signed it with the node's signing key."""
+"""REST endpoints for node sign-in by challenge and response."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -17,7 +17,7 @@ router = APIRouter(prefix="/v1/sign-in", tags=["sign-in"], route_class=OpenRoute
 
 
 class ChallengeRequest(Body):
-    """The node that somebody means to act for."""
+    """The node to sign in as."""
 
     node: Address
 
@@ -31,7 +31,7 @@ class SignInRequest(Body):
 
 @router.post("/challenges", status_code=HTTPStatus.CREATED, responses={403: {}, 404: {}})
 def create_challenge(request: ChallengeRequest, services: ServicesOfApp) -> ChallengeResponse:
-    """Ask for a text that the node's signing key has to sign within five minutes."""
+    """Create a challenge, which the node's signing key must sign within five minutes."""
     return ChallengeResponse.model_validate(services[NodeSignInService].challenge(request.node))
 
 

@@ -1,4 +1,4 @@
-"""Single sign-on: what the hub asks of an identity provider, and how its groups become roles."""
+"""Types for single sign-on, and the mapping from the identity provider's groups to roles."""
 
 import re
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ from orchestrator.common.errors import NotAllowedError
 
 @dataclass(frozen=True)
 class OidcAttempt:
-    """One browser's attempt to sign in: everything follows from a secret that only this browser has."""
+    """The state, nonce and PKCE verifier of one sign-in, derived from a secret in the browser's cookie."""
 
     state: str
     nonce: str
@@ -23,7 +23,7 @@ class OidcAttempt:
 
     @classmethod
     def from_secret(cls, secret: str) -> Self:
-        """The attempt of a secret of 256 random bits; none of its parts tells the secret or another part."""
+        """Derive the three values from a 256-bit secret. None of them reveals the secret or the others."""
         state, nonce, verifier = (
             sha256(f"{part}:{secret}".encode()).hexdigest() for part in ("state", "nonce", "verifier")
         )
@@ -32,7 +32,7 @@ class OidcAttempt:
 
 @dataclass(frozen=True)
 class OidcIdentity:
-    """Somebody whom the provider knows; ``values`` are those of the claim that roles are read from."""
+    """A user as the identity provider describes them. `values` are the values of the role claim."""
 
     subject: str
     name: str
@@ -49,17 +49,17 @@ class RoleGrant:
 
 @dataclass(frozen=True)
 class RoleMap:
-    """Which value of the claim gives which role; the first that fits, in the order of the settings."""
+    """Maps role claim values to roles. The first match, in the order of the settings, wins."""
 
     grants: tuple[tuple[str, RoleGrant], ...] = ()
 
     @classmethod
     def parse(cls, mapping: Mapping[str, str]) -> Self:
-        """From ``{"group": "admin", "other": "operator:0x…"}``. Raises ValueError."""
+        """Parse a mapping such as `{"group": "admin", "other": "operator:0x…"}`, or raise `ValueError`."""
         return cls(tuple((value, _grant(text)) for value, text in mapping.items()))
 
     def grant_for(self, identity: OidcIdentity) -> RoleGrant:
-        """The user's role. Raises NotAllowedError without one."""
+        """Return the user's role, or raise `NotAllowedError` if none of their groups has one."""
         for value, grant in self.grants:
             if value in identity.values:
                 return grant

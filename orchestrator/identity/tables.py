@@ -1,4 +1,4 @@
-"""The tables of credentials: hashes of tokens and sessions; users, and their passkeys."""
+"""Database tables for API tokens, sessions, users and passkeys."""
 
 from typing import Literal
 
@@ -25,7 +25,7 @@ class DerivedRecord(Record):
 
 
 class _Credential(DerivedRecord):
-    """Whom a secret stands for, as in ``Principal``."""
+    """A hashed secret and the principal that it stands for."""
 
     __abstract__ = True
 
@@ -38,16 +38,13 @@ class _Credential(DerivedRecord):
     expires_unix_s: Mapped[int]
 
     def holder(self, token: int | None) -> Principal:
-        """Whoever shows the secret; ``token`` is the number of the token that they rest on."""
+        """Return the credential's principal. `token` is the id of the API token that it depends on, if any."""
         operations = None if self.operations is None else frozenset(self.operations)
         return Principal(self.name, self.role, self.expires_unix_s, self.node, operations, token)
 
 
 class TokenRecord(_Credential):
-    """An API token. ``issued_by`` names who asked for it.
-
-    ``signer`` is the signing key that its holder proved, if it was given for that: it ends with that key.
-    """
+    """An API token. If it was obtained by node sign-in, it is valid only while `signer` is the node's key."""
 
     __tablename__ = "api_tokens"
     __table_args__ = _UNIQUE_IDS
@@ -58,7 +55,7 @@ class TokenRecord(_Credential):
 
 
 class SessionRecord(_Credential):
-    """A browser's session, a ticket that opens one, or a challenge that was met; it goes with its token."""
+    """A browser session, a sign-in ticket or a used challenge. It is deleted with its API token."""
 
     __tablename__ = "sessions"
     __table_args__ = _UNIQUE_IDS
@@ -73,7 +70,7 @@ class SessionRecord(_Credential):
 
 
 class PasskeyRecord(DerivedRecord):
-    """The public half of a passkey (a COSE key), by the id that its authenticator gave it."""
+    """A passkey's public key (COSE) and credential id."""
 
     __tablename__ = "passkeys"
     __table_args__ = _UNIQUE_IDS
@@ -88,10 +85,10 @@ class PasskeyRecord(DerivedRecord):
 
 
 class UserRecord(Record):
-    """Somebody with a name. ``subject`` tells them apart: the identity provider's, or else their name."""
+    """A dashboard user. `subject` is the identity provider's subject, or the name for passkey users."""
 
     __tablename__ = "users"
-    # A number is never given twice: passkeys carry it.
+    # Ids are never reused, because passkeys contain them.
     __table_args__ = (UniqueConstraint("sign_in_method", "subject", name="uq_users"), _UNIQUE_IDS)
     id: Mapped[int] = mapped_column(RowNumber, primary_key=True, init=False)
     sign_in_method: Mapped[Literal["passkey", "provider"]] = mapped_column(String(10))
@@ -105,13 +102,13 @@ class UserRecord(Record):
     )
 
     def holder(self, method: str, expires_unix_s: int) -> Principal:
-        """Who this is for a session; pages and the audit log say how they came."""
+        """Return the principal for a session. Its name includes the sign-in `method`, for the audit log."""
         name = f"{self.name[:80]} ({method})"
         return Principal(name, self.role, expires_unix_s, self.node, user=self.id)
 
 
 class ChallengeKeyRow(Base):
-    """What the challenges of nodes are made with: one row. It opens nothing, but dates what nodes sign."""
+    """The HMAC key for challenges, in a single row. It grants no access, and only proves a nonce's age."""
 
     __tablename__ = "challenge_key"
     is_state = False
@@ -120,5 +117,11 @@ class ChallengeKeyRow(Base):
 
 
 def remove_expired(unit: Session, table: type[_Credential], now_unix_s: int) -> None:
-    """Forget the tokens, or the sessions, that have ended."""
+    """Delete expired credentials.
+
+    Args:
+        unit: Write transaction.
+        table: `TokenRecord` or `SessionRecord`.
+        now_unix_s: Current time.
+    """
     unit.execute(delete(table).where(table.expires_unix_s <= now_unix_s))

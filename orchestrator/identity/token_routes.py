@@ -1,4 +1,4 @@
-"""API tokens: made, listed, replaced and revoked. A secret is shown once, in the answer that makes it."""
+"""REST endpoints for creating, listing, rotating and revoking API tokens."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -23,31 +23,31 @@ TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's num
 
 @router.get("")
 def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenResponse]:
-    """All tokens that have not been revoked, oldest first; an operator sees those of its own node."""
+    """List API tokens, oldest first. Operators see only their own node's."""
     return _TOKENS.to_response(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
 def create_token(request: TokenCreateRequest, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
-    """Make a token. It cannot have more rights than the one that asks for it."""
+    """Create an API token with at most the caller's permissions. Its secret is shown only once."""
     return services[TokenService].create(caller, request)
 
 
 @router.get("/current")
 def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenResponse:
-    """The token that this request shows."""
+    """Get the token that authenticates this request."""
     return services[TokenService].current(caller)
 
 
 @router.delete("/current", status_code=HTTPStatus.NO_CONTENT)
 def revoke_current_token(services: ServicesOfApp, caller: Caller) -> None:
-    """Revoke the token that this request shows, and every credential derived from it."""
+    """Revoke the token that authenticates this request, and every credential derived from it."""
     services[TokenService].revoke(caller, services[TokenService].current(caller).token)
 
 
 @router.post("/{token}/rotation", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
 def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
-    """Give a token a new secret, for as long again; the old secret is worthless at once."""
+    """Replace a token's secret and restart its lifetime. The old secret stops working at once."""
     return services[TokenService].rotate(caller, token)
 
 

@@ -1,7 +1,7 @@
-"""API tokens: 256 random bits, shown once, kept as a SHA-256 (a random token needs no slow hash).
+"""API tokens: 256 random bits, shown once and stored as SHA-256 (random secrets need no slow hash).
 
-A token has a role, ends, and may be narrowed to some operations. Nobody gets one with more rights than those
-of whoever asks for it; the first ones are made on the hub's own machine.
+A token has a role, an expiry and an optional scope. It never has more permissions than its creator. The first
+tokens are created on the hub's own machine.
 """
 
 import hashlib
@@ -37,10 +37,10 @@ MAX_LIFETIME_S = 366 * 86_400
 _PREFIX = "collegium_"
 _TOKEN_BYTES = 32
 MAX_TOKENS_PER_NODE = 100
-"""Of those that its operators made, and of those that came from signing in."""
+"""Applies separately to tokens that operators create and to tokens from node sign-in."""
 BY_KEY = "sign-in by key"
 _MAX_BATCH_SIZE = 100
-"""Tokens that are looked up together."""
+"""Maximum number of tokens looked up in one query."""
 
 
 _MAX_OPERATIONS = 200
@@ -49,7 +49,7 @@ OperationId = Annotated[str, Field(max_length=80)]
 
 
 class TokenCreateRequest(Body):
-    """A token to be made. ``operations`` narrows it to some of its role's; left out, it may all of them."""
+    """A new API token. `operations` limits its scope; by default it has all permissions of its role."""
 
     model_config = ConfigDict(
         json_schema_extra={
@@ -73,7 +73,7 @@ class TokenCreateRequest(Body):
 
 @dataclass(frozen=True)
 class TokenService:
-    """Issues, checks, replaces and revokes tokens."""
+    """Issues, authenticates, rotates and revokes API tokens."""
 
     database: Database
     clock: Clock
@@ -83,7 +83,14 @@ class TokenService:
         return Batcher(self._authenticate_all, _MAX_BATCH_SIZE)
 
     def issue(self, role: Role, name: str, expires_unix_s: int | None = None, node: str | None = None) -> str:
-        """A new token's secret, for whoever holds the database itself."""
+        """Create a token without a caller, for commands on the hub's own machine, and return its secret.
+
+        Args:
+            role: The token's role.
+            name: Its name in lists and in the audit log.
+            expires_unix_s: Its expiry; in 90 days if None.
+            node: The node address, for operator tokens only.
+        """
         ttl_s = DEFAULT_LIFETIME_S if expires_unix_s is None else expires_unix_s - self.clock.now_unix_s()
         request = TokenCreateRequest.model_construct(name=name, role=role, node=node, ttl_s=ttl_s)
         _validate_request(request)
@@ -91,14 +98,14 @@ class TokenService:
             return self.add(unit, request, issued_by="the hub").secret
 
     def create(self, caller: Principal, request: TokenCreateRequest) -> TokenSecretResponse:
-        """A new token in the name of ``caller``.
+        """Create a token on behalf of `caller`.
 
         Raises:
-            NotAllowedError: it would have more rights than the caller, outlive an operator's own token, or belong
-                to a dismissed network.
-            UnprocessableError: an operation does not exist or is not its role's; the node does not fit the role.
-            UnauthenticatedError: the caller's own token was revoked or replaced meanwhile.
-            ConflictError: the node has as many tokens as it may.
+            NotAllowedError: It would exceed the caller's permissions, outlive an operator's own token, or
+                belong to a dismissed network.
+            UnprocessableError: The scope or node does not fit the role.
+            UnauthenticatedError: The caller's own token has just been revoked or rotated.
+            ConflictError: The node has too many tokens.
         """
         permissions.require_fresh(caller, self.clock.now_unix_s())
         _validate_request(request)
@@ -107,7 +114,7 @@ class TokenService:
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
-            # What an operator makes after signing in with a key ends with that key too.
+            # A token created after node sign-in is tied to the same signing key.
             signer = None if caller.node is None else unit.get_one(TokenRecord, caller.token).signer
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
@@ -118,9 +125,13 @@ class TokenService:
     def list(
         self, caller: Principal, after: Key | None, limit: int, *, only_manual: bool = False
     ) -> Page[TokenResponse]:
-        """The tokens, oldest first; an operator's are those of its node.
+        """Return one page of tokens, oldest first.
 
-        ``only_manual`` leaves out those that nodes get by themselves, for an hour or a round.
+        Args:
+            caller: The authenticated caller; an operator sees only its own node's tokens.
+            after: Pagination key to start after.
+            limit: Page size.
+            only_manual: Leave out sign-in tokens and round grants, which nodes obtain automatically.
         """
         query = select(TokenRecord)
         if only_manual:
@@ -131,21 +142,20 @@ class TokenService:
             return unit.page(query, TokenRecord.id, after, limit).map(_response)
 
     def current(self, caller: Principal) -> TokenResponse:
-        """The token that the caller showed. Raises NotFoundError when it was none."""
+        """Return the caller's own token, or raise `NotFoundError` if the caller did not use one."""
         with self.database.read() as unit:
             return _response(_owned(unit, caller, caller.token))
 
     def rotate(self, caller: Principal, token: int) -> TokenSecretResponse:
-        """A new secret for a token, for as long again; the old one is worthless from now on.
+        """Replace a token's secret and restart its lifetime.
 
-        Its sessions end; other credentials derived from it stay. The caller learns the new secret, so from
-        now on the token is also revoked with the caller.
+        Its sessions end, but other credentials derived from it stay valid. The caller learns the new secret,
+        so revoking the caller now also revokes this token.
 
         Raises:
-            NotFoundError: there is no such token, or none that the caller may touch.
-            NotAllowedError: it has more rights than the caller or outlives an operator's own, or came from
-                signing in.
-            UnauthenticatedError: as ``create``.
+            NotFoundError: There is no such token, or the caller may not manage it.
+            NotAllowedError: It exceeds the caller's permissions or lifetime, or came from node sign-in.
+            UnauthenticatedError: The caller's own token has just been revoked or rotated.
         """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         permissions.require_fresh(caller, self.clock.now_unix_s())
@@ -174,9 +184,9 @@ class TokenService:
             revocation.revoke(unit, record, keep=revocation.load_own_sign_in(unit, caller))
 
     def authenticate(self, token: str) -> Principal | None:
-        """Return who holds the token, or None if it is unknown or no longer valid (``revocation.is_live``).
+        """Return the holder of a token, or None if it is unknown or no longer valid.
 
-        The lookup is by the hash of 256 random bits, so what its timing tells is of no use to a guesser.
+        The lookup is by the hash of 256 random bits, so its timing does not help an attacker.
         """
         return self._lookups.submit(_hash(token))
 
@@ -205,21 +215,27 @@ class TokenService:
         return revocation.collect_issuers(unit, caller, self.clock.now_unix_s())
 
     def issue_to_signer(self, node: str, signer: str, ttl_s: int) -> TokenSecretResponse:
-        """A token for the operator of a node whose signing key proved itself; it ends when that key does."""
+        """Create an operator token after node sign-in, evicting the node's oldest ones over the limit.
+
+        Args:
+            node: Node address.
+            signer: The signing key that signed in. The token is revoked when that key is rotated.
+            ttl_s: Lifetime of the token.
+        """
         request = TokenCreateRequest(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
         with self.database.write() as unit:
             revocation.require_not_dismissed(unit, node)
             issued = self.add(unit, request, issued_by=BY_KEY, signer=signer)
-            # The oldest make room: whoever has the key always gets in.
+            # Evict instead of refusing, so that the key's holder can always sign in.
             for token in _of_node(unit, node, by_key=True)[:-MAX_TOKENS_PER_NODE]:
                 unit.delete(token)
             return issued
 
     def renew_coordinator_token(self, file: Path) -> None:
-        """See to it that a file holds a coordinator's token that lasts for weeks. Raises OSError.
+        """Write a new coordinator token to `file` if the current one is invalid or past half its lifetime.
 
-        The one before ends by itself, because a coordinator may be at work with it. The group of the file's
-        folder can read the file: that is the SuperLink's.
+        The old token stays valid, because a running coordinator may be using it. The file is readable by its
+        folder's group, which is the SuperLink's.
         """
         holder = self.authenticate(file.read_text(errors="replace").strip()) if file.exists() else None
         if holder is None or holder.expires_unix_s < self.clock.now_unix_s() + DEFAULT_LIFETIME_S // 2:
@@ -238,7 +254,15 @@ class TokenService:
         signer: str | None = None,
         issuers: Sequence[str] = (),
     ) -> TokenSecretResponse:
-        """A new token, within a unit of whoever has checked that it may be given."""
+        """Store a new token without any permission check.
+
+        Args:
+            unit: Write transaction.
+            request: The token's name, role, scope and lifetime.
+            issued_by: Name of its creator.
+            signer: The signing key that it is tied to, if any.
+            issuers: The credentials that it is derived from.
+        """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
         new = TokenRecord(
             secret_hash=_hash(secret),
@@ -259,7 +283,7 @@ class TokenService:
 
 
 def _of_node(unit: UnitOfWork, node: str, *, by_key: bool) -> Sequence[TokenRecord]:
-    """A node's tokens that came from signing in, or the others, oldest first."""
+    """Return a node's sign-in tokens, or its other tokens, oldest first."""
     query = select(TokenRecord).filter_by(node=node).where(TokenRecord.name != GRANT).order_by(TokenRecord.id)
     found = unit.scalars(query.limit(3 * MAX_TOKENS_PER_NODE))
     return [token for token in found if (token.issued_by == BY_KEY) is by_key]
@@ -271,7 +295,7 @@ def _owned(unit: UnitOfWork, caller: Principal, token: int | None) -> TokenRecor
         is_of_its_node = caller.role == "operator" and record.node == caller.node and record.name != GRANT
         if caller.role == "admin" or record.id == caller.token or is_of_its_node:
             return record
-    # In the same words as for a number that was never given: whose tokens there are is not told.
+    # The same error as for an unknown id, so that other callers' tokens cannot be probed.
     raise NotFoundError(f"there is no token {token}")
 
 
@@ -282,22 +306,22 @@ def _response(record: TokenRecord) -> TokenResponse:
 def _require_within(
     caller: Principal, role: Role, node: str | None, operations: Iterable[str] | None
 ) -> None:
-    """Raises NotAllowedError unless such a token has no right that the caller lacks."""
+    """Raise unless the new token's permissions are a subset of the caller's."""
     if caller.role != "admin" and (role != caller.role or node != caller.node):
         raise NotAllowedError("you can make tokens of your own role and node only")
     if caller.role == "admin" and caller.operations is None:
-        # Also of what only a network's operator may do, and an admin not.
+        # An unrestricted admin may also grant operator permissions that admins lack.
         return
     wanted = permissions.list_operations(role) if operations is None else frozenset(operations)
     owned = permissions.list_operations(caller.role) if caller.operations is None else caller.operations
     if more := wanted - owned:
-        raise NotAllowedError(f"the token would have rights that yours has not: {', '.join(sorted(more))}")
+        raise NotAllowedError(f"the token would have permissions that yours lacks: {', '.join(sorted(more))}")
 
 
 def _require_no_longer(caller: Principal, expires_unix_s: int) -> None:
-    """Raises NotAllowedError when somebody who is no admin would get a token that outlives their own."""
+    """Raise if a caller other than an admin would get a token that outlives their own."""
     if caller.role != "admin" and expires_unix_s > caller.expires_unix_s:
-        raise NotAllowedError("a token that you make or replace ends with your own at the latest")
+        raise NotAllowedError("a token that you create or rotate must not expire later than your own")
 
 
 def _validate_request(request: TokenCreateRequest) -> None:

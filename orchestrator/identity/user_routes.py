@@ -1,4 +1,4 @@
-"""People with a name at the hub, their passkeys, and the links by which they get one."""
+"""REST endpoints for users, their passkeys and sign-in links."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -21,19 +21,19 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63, description="its number, as liste
 
 @router.get("")
 def list_users(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[UserResponse]:
-    """Who may sign in with a passkey, and who has come by the identity provider; oldest first."""
+    """List passkey users, and everyone who has used single sign-on, oldest first."""
     return _USERS.to_response(services[UserService].list(paging.after(_USERS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, responses={404: {}})
 def create_user(request: UserCreateRequest, services: ServicesOfApp, caller: Caller) -> UserResponse:
-    """Add somebody who is to sign in with a passkey. They need a link to make it."""
+    """Create a passkey user. They need a sign-in link to register their first passkey."""
     return services[UserService].add(caller, request)
 
 
 @router.post("/{user}/links", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_user_link(user: Number, services: ServicesOfApp, caller: Caller) -> TicketResponse:
-    """Make a single-use link that signs somebody in, so that they can make a passkey."""
+    """Create a single-use sign-in link with which a user registers a passkey."""
     return services[UserService].create_link(caller, user)
 
 

@@ -1,4 +1,4 @@
-"""The users who come to the dashboard under their own name: by the identity provider, or by a passkey."""
+"""Dashboard users, who sign in with a passkey or through the identity provider."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -24,14 +24,14 @@ from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 
 MAX_USERS = 1_000
-"""With passkeys. The identity provider's are as many as it lets in."""
+"""Limit on passkey users. Single sign-on users are not limited."""
 _LETTERS = "A-Za-z0-9À-ÖØ-öø-ž"
 UserName = Annotated[str, Field(pattern=rf"^[{_LETTERS}][{_LETTERS} ._'\-]{{0,79}}$")]
-"""Latin letters only: in the audit log, another script's could look like somebody else's name."""
+"""Latin letters only, so that nobody can imitate another name in the audit log with lookalike characters."""
 
 
 class UserCreateRequest(Body):
-    """Somebody who is to sign in with a passkey. An operator names a node, and nobody else does."""
+    """A new passkey user. `node` is required for operators, and not allowed for other roles."""
 
     name: UserName
     role: Literal["admin", "operator", "auditor"]
@@ -40,16 +40,23 @@ class UserCreateRequest(Body):
 
 @dataclass(frozen=True)
 class UserService:
-    """Adds, lists and removes users, and makes the links by which they get a passkey."""
+    """Manages users, their passkeys and their sign-in links."""
 
     database: Database
     clock: Clock
 
     def add(self, caller: Principal, request: UserCreateRequest) -> UserResponse:
-        """A new user without a passkey. Raises NotAllowedError, UnprocessableError, NotFoundError, ConflictError."""
+        """Create a user, who then needs a sign-in link to register a passkey.
+
+        Raises:
+            NotAllowedError: The caller's session is old, or its token has a limited scope.
+            UnprocessableError: `node` does not fit the role.
+            NotFoundError: The node does not exist.
+            ConflictError: The name is taken, or there are too many users.
+        """
         self._require_trust(caller)
         if (request.role == "operator") != (request.node is not None):
-            raise UnprocessableError("an operator names a node, and nobody else names one")
+            raise UnprocessableError("node is required for operators, and not allowed for other roles")
         with self.database.write() as unit:
             if request.node is not None:
                 require_node(unit, request.node)
@@ -63,12 +70,12 @@ class UserService:
             return _response(record)
 
     def list(self, after: Key | None, limit: int) -> Page[UserResponse]:
-        """Everybody, oldest first."""
+        """Return one page of users, oldest first."""
         with self.database.read() as unit:
             return unit.page(select(UserRecord), UserRecord.id, after, limit).map(_response)
 
     def get(self, user: int) -> UserResponse:
-        """One user. Raises NotFoundError."""
+        """Return one user, or raise `NotFoundError`."""
         with self.database.read() as unit:
             return _response(_load_user(unit, user))
 
@@ -79,12 +86,15 @@ class UserService:
             revocation.revoke(unit, _load_user(unit, user), keep=keep)
 
     def remove_passkey(self, caller: Principal, user: int, passkey: int) -> None:
-        """Revoke a passkey and everything derived from it: one's own, or as an admin anybody's.
+        """Revoke a passkey, everything derived from it, and the user's sessions other than the caller's.
 
-        All of the user's sessions end, except the caller's.
+        Args:
+            caller: The user themselves, or an admin.
+            user: Id of the passkey's owner.
+            passkey: Id of the passkey.
 
         Raises:
-            NotFoundError: There is no such passkey, or none that the caller may remove.
+            NotFoundError: There is no such passkey, or the caller may not remove it.
         """
         with self.database.write() as unit:
             record = unit.get(PasskeyRecord, passkey)
@@ -121,7 +131,16 @@ class UserService:
             return self._link(unit, record, caller.token, issuers)
 
     def create_local_link(self, name: str, *, is_new_admin: bool) -> TicketResponse:
-        """The same for whoever holds the database itself. Raises NotFoundError, ConflictError."""
+        """Create a sign-in link for a user by name, for a command on the hub's own machine.
+
+        Args:
+            name: The user's name.
+            is_new_admin: Create the user as an admin if they do not exist.
+
+        Raises:
+            NotFoundError: The user does not exist.
+            ConflictError: `is_new_admin` is set, but the user has another role.
+        """
         with self.database.write() as unit:
             record = _named(unit, name)
             if record is None and is_new_admin:
@@ -134,7 +153,7 @@ class UserService:
             return self._link(unit, record, None, ())
 
     def record_sso_sign_in(self, user: OidcIdentity, grant: RoleGrant) -> Principal:
-        """Note somebody whom the identity provider has just vouched for; who they are for a session.
+        """Create or update a user after single sign-on, and return the principal for their session.
 
         If their role has changed, the credentials from their earlier role are revoked.
         """
@@ -165,13 +184,13 @@ class UserService:
         permissions.require_fresh(caller, self.clock.now_unix_s())
         if caller.operations is not None:
             raise NotAllowedError(
-                "a user has all rights of a role, so a token that was narrowed lets nobody in"
+                "a token with a limited scope cannot create users or links, which get a full role"
             )
 
     def _link(
         self, unit: UnitOfWork, record: UserRecord, token: int | None, issuers: Sequence[str]
     ) -> TicketResponse:
-        """It ends with the token that asked for it, and so does its session."""
+        """Create a link that, like its session, is revoked with the token that requested it."""
         now_unix_s = self.clock.now_unix_s()
         holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
         return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.label(record)}))

@@ -1,1 +1,1 @@
-"""HTTP for all subjects: connections, bounds of requests, errors, paging, the API's description."""
+"""HTTP infrastructure: authorization, limits, timeouts, errors, pagination and OpenAPI."""

@@ -1,4 +1,4 @@
-"""Who may call what: a credential and a role are looked at before anything else of a request."""
+"""Route classes that authenticate and authorize a request before its body is read."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -31,20 +31,20 @@ _bearer = HTTPBearer(auto_error=False, description="A token from `collegium toke
 
 
 def get_client_address(request: Request) -> str:
-    """Where a request comes from; behind a proxy, what a trusted proxy says."""
+    """Return the client's IP address, as forwarded by a trusted proxy if there is one."""
     return "unknown" if request.client is None else request.client.host
 
 
 class OpenRoute(JsonRoute):
-    """A route for who has no token yet: the proof is in the small body. Strangers take turns."""
+    """A route without an API token. It accepts only small bodies and is queued per client address."""
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """FastAPI's handler, when it is the address's turn."""
+        """Wrap FastAPI's handler in the limits for unauthenticated clients."""
         handle = super().get_route_handler()
 
         async def handle_in_slot(plain_request: Request) -> Response:
             request = JsonRequest.wrap(plain_request)
-            # Before the turn, so that nobody holds one up with a body that trickles.
+            # Read the body first, so that a slow client cannot hold a slot.
             await request.body_within(ANONYMOUS_BODY_LIMIT_BYTES)
             slot = get_services(request)[RequestSlots].for_anonymous(get_client_address(request))
             return await run_in_slot(request.scope, slot, partial(handle, request))
@@ -53,15 +53,15 @@ class OpenRoute(JsonRoute):
 
 
 class AuthenticatedRoute(JsonRoute):
-    """A route that looks at the token and its role, by ``permissions``, before the body is read.
+    """A route that checks the API token, rate limit and permission before it reads the body.
 
-    A POST that carries an ``Idempotency-Key`` is done once; reads carry an ``ETag``.
+    It also handles `Idempotency-Key` on POST requests and `ETag` on reads.
     """
 
     streams_body = False
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """FastAPI's handler, behind the token."""
+        """Wrap FastAPI's handler in authentication, authorization and limits."""
         handle = super().get_route_handler()
         operation = self.operation_id or self.name
         permissions.get_allowed_roles(operation)
@@ -90,16 +90,13 @@ class AuthenticatedRoute(JsonRoute):
 
 
 class StreamingRoute(AuthenticatedRoute):
-    """Such a route whose body is read by whoever handles it, piece by piece."""
+    """An authenticated route whose handler streams the request body itself."""
 
     streams_body = True
 
 
 async def _authenticated(request: Request, services: Services) -> Principal:
-    """Whoever holds the token. A wrong one is answered late where many come from; a good one never.
-
-    Raises Unauthenticated.
-    """
+    """Return the token's holder, or raise `UnauthenticatedError`, with a delay after many failures."""
     credentials = await _bearer(request)
     if credentials is None:
         error = "a bearer token is needed: Authorization: Bearer …"
@@ -112,7 +109,7 @@ async def _authenticated(request: Request, services: Services) -> Principal:
             return principal
         error = "the token is not known, has expired or was revoked"
     if delay_s := services[Throttle].auth_failure_delay_s(get_client_address(request)):
-        # Also when its sender has left: the audit log has a row for it.
+        # Wait even if the client disconnects, so that the refusal is still audited.
         await asyncio.sleep(delay_s)
     raise UnauthenticatedError(error)
 
@@ -120,17 +117,17 @@ async def _authenticated(request: Request, services: Services) -> Principal:
 async def _caller(
     request: Request, _: Annotated[HTTPAuthorizationCredentials | None, Depends(_bearer)]
 ) -> Principal:
-    """Who asks; only routes that are ``AuthenticatedRoute`` know. The bearer is there for the API's description."""
+    """Return the principal that `AuthenticatedRoute` stored. The bearer dependency is only for OpenAPI."""
     found: Principal = request.state.principal
     return found
 
 
 Caller = Annotated[Principal, Depends(_caller)]
-"""Whoever asks; that the role allows the operation was checked before."""
+"""Dependency for the authenticated caller, whose permission has already been checked."""
 
 
 def get_operation_id(scope: Scope) -> str:
-    """The operation that a request was routed to; ``unmatched`` when there is none."""
+    """Return the id of the operation that a request was routed to, or `"unmatched"`."""
     route = scope.get("route")
     operation: str | None = getattr(route, "operation_id", None) or getattr(route, "name", None)
     return operation or "unmatched"

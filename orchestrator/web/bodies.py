@@ -1,4 +1,4 @@
-"""What the bodies of requests are made of; each body stands beside its route."""
+"""Base class and field types for request bodies, which are defined next to their routes."""
 
 from typing import Annotated
 
@@ -6,10 +6,10 @@ from pydantic import BaseModel, ConfigDict, Field
 
 Float = Annotated[float, Field(strict=True, allow_inf_nan=False)]
 NoNullBytes = Field(pattern=r"^[^\x00]*$")
-"""Text as every database takes it: PostgreSQL keeps none with a null character."""
+"""Rejects the null character, which PostgreSQL cannot store in text."""
 
 
 class Body(BaseModel):
-    """Any body; a field that it does not have is refused."""
+    """Base class of request bodies. Unknown fields are rejected."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)

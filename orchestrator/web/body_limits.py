@@ -1,7 +1,4 @@
-"""Bounds of requests' bodies, which are read once the credential is good, and whole before they are parsed.
-
-Artifacts have bounds of their own, kept while they stream (``uploads``).
-"""
+"""Size and time limits for request bodies. Artifact uploads have their own, in `artifacts.uploads`."""
 
 import anyio
 from fastapi import Request
@@ -10,19 +7,19 @@ from orchestrator.common.errors import RequestTimeoutError, TooLargeError
 
 BODY_LIMIT_BYTES = 1 << 20
 ANONYMOUS_BODY_LIMIT_BYTES = 1 << 14
-"""For who has no token yet: a signed statement has some hundred bytes."""
+"""For unauthenticated clients. A signed statement takes a few hundred bytes."""
 BODY_TIMEOUT_S = 20.0
 MAX_VALUES = 10_000
-"""In a body's JSON. Each that an operation does not know is an error of its own, which takes its time."""
+"""Maximum number of JSON values. Each unknown field costs time as a separate validation error."""
 
 
 async def read_body(request: Request, limit_bytes: int) -> bytes:
-    """The whole body.
+    """Read a complete request body of at most `limit_bytes`.
 
     Raises:
-        TooLargeError: it has more bytes than that, or says that it has, or more values than anybody needs.
-        RequestTimeoutError: it did not come in time.
-        ClientDisconnect: the client is gone.
+        TooLargeError: The body has too many bytes or values.
+        RequestTimeoutError: It did not arrive in time.
+        ClientDisconnect: The client disconnected.
     """
     length = request.headers.get("Content-Length", "")
     if length.isdecimal() and int(length[:20]) > limit_bytes:
@@ -35,7 +32,7 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
                 if len(body) > limit_bytes:
                     raise _too_large(limit_bytes)
     except TimeoutError as error:
-        raise RequestTimeoutError(f"the body did not come within {BODY_TIMEOUT_S:.0f} s") from error
+        raise RequestTimeoutError(f"the body did not arrive within {BODY_TIMEOUT_S:.0f} s") from error
     if body.count(b",") >= MAX_VALUES:
         raise TooLargeError(f"a body has at most {MAX_VALUES} values")
     return bytes(body)

@@ -1,4 +1,4 @@
-"""Streamed answers that let go of what they read from, however the answer ends."""
+"""A streaming response that always closes its source."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from http import HTTPStatus
@@ -11,13 +11,18 @@ from orchestrator.web.problems import as_problem
 
 
 class ClosingStream(StreamingResponse):
-    """Streams pieces, and closes their source when the answer is complete, refused or given up.
+    """Streams a generator, and closes it when the response completes, fails or is cancelled.
 
-    A generator that nobody closes keeps its file open, or its follower counted, until the garbage collector
-    comes by.
+    An unclosed generator would keep its file or its slot until garbage collection.
 
-    The first piece is read before the headers are sent. A source with a concurrency limit takes its slot
-    there, so a request over the limit gets an error status instead of a 200 without content.
+    The first chunk is read before the headers are sent. A source with a concurrency limit takes its slot
+    there, so a request over the limit gets an error status instead of an empty 200.
+
+    Args:
+        chunks: The response body.
+        headers: Response headers.
+        media_type: Value of `Content-Type`.
+        status_code: HTTP status.
     """
 
     def __init__(
@@ -31,7 +36,7 @@ class ClosingStream(StreamingResponse):
         self._chunks = chunks
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the response, or the problem that its source raises before the first piece."""
+        """Send the response, or the problem that its source raises before the first chunk."""
         try:
             rest = aiter(self.body_iterator)
             try:

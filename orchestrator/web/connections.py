@@ -1,12 +1,11 @@
-"""The hub's connections: what each may leave half done, and who gives way when there are too many.
+"""Connection limits and header timeouts for uvicorn, against slow and greedy clients.
 
-uvicorn waits for ever for a request that was only begun, and keeps all that is sent in place of one. Here a
-head has bounds of size and time, and the rest of a body that nobody wants is not waited for.
+uvicorn waits forever for an incomplete request, and buffers whatever it receives. This module limits the size
+of request headers and the time to send them.
 
-Nobody is turned away at the door, because nobody has shown anything there yet. Whoever comes is let in, and
-where there are too many, somebody else's connection ends: of the address that has too many without a good
-token, or of strangers before members. So strangers never use up what members need. A client whose connection
-was ended opens another one.
+New connections are always accepted, because their client is not known yet. If there are too many, an older
+one is evicted: from the same address if that is over its limit, otherwise an unauthenticated one before an
+authenticated one. Unauthenticated clients therefore cannot crowd out members.
 """
 
 import logging
@@ -31,9 +30,9 @@ from orchestrator.web.problems import problem_response
 from orchestrator.web.queueing import CONNECTION
 
 HEADER_TIMEOUT_S = 10.0
-"""From a request's first byte to the end of its head; also how long somebody may say nothing at first."""
+"""Time to send a request's headers, and also the time to start the first request."""
 IDLE_S = 15
-"""How long a connection is kept after an answer, and how long the end of one may lie there unread."""
+"""Keep-alive timeout, and the time for a client to read the end of a response."""
 MAX_PIPELINED = 16
 MAX_CONNECTIONS = 8192
 MAX_PER_ADDRESS = 128
@@ -47,7 +46,12 @@ _errors.setLevel(logging.ERROR)
 
 
 class Connections:
-    """The connections of one process. How many one address has is its proxy's business, if there is one."""
+    """Tracks one process's connections, and evicts some when a limit is reached.
+
+    Args:
+        limit: Maximum number of connections.
+        trusted_proxies: Proxies that enforce their own limit per client address.
+    """
 
     def __init__(
         self, limit: int = MAX_CONNECTIONS, trusted_proxies: Iterable[IPv4Network | IPv6Network] = ()
@@ -55,9 +59,9 @@ class Connections:
         self._limit = limit
         self._proxies = tuple(trusted_proxies)
         self._anonymous: OrderedDict[Connection, None] = OrderedDict()
-        """Those on which nobody has shown a good token yet, oldest first."""
+        """Connections that have not presented a valid token, oldest first."""
         self._owned: dict[str, OrderedDict[Connection, None]] = {}
-        """All that count, by the network or the member whose they are, oldest first."""
+        """All counted connections, by address or account, oldest first."""
         self._count = 0
         self._open: set[Connection] = set()
         self._is_watched = False
@@ -69,18 +73,25 @@ class Connections:
         app_state: dict[str, Any],
         _loop: AbstractEventLoop | None = None,
     ) -> "Connection":
-        """What uvicorn makes for each connection."""
+        """Create the protocol object for a new connection. Passed to uvicorn as its HTTP protocol class.
+
+        Args:
+            config: uvicorn's configuration.
+            server_state: uvicorn's shared server state.
+            app_state: The application's lifespan state.
+            _loop: The event loop.
+        """
         return Connection(self, config, server_state, app_state, _loop)
 
     def enter(self, connection: "Connection", address: str) -> None:
-        """Let a new connection in; another one may have to go."""
+        """Register a new connection, evicting another if a limit is reached."""
         self._open.add(connection)
         if not self._is_watched:
             self._is_watched = True
             connection.loop.call_later(_SWEEP_INTERVAL_S, self._sweep, connection.loop)
         connection.is_from_proxy = self._is_proxy(address)
         network = _BEHIND_A_PROXY if connection.is_from_proxy else normalize_address(address)
-        # Each takes two places of the proxy, which has twice as many: so it always has some for who comes.
+        # Each uses two of the proxy's connections, so this leaves it room for new clients.
         max_per_address = self._limit // 2 if connection.is_from_proxy else MAX_PER_ADDRESS
         if len(self._owned.get(network, ())) >= max_per_address:
             self._end(next(iter(self._owned[network])))
@@ -90,14 +101,14 @@ class Connections:
         self._anonymous[connection] = None
 
     def begin(self, connection: "Connection") -> None:
-        """A request begins; over a proxy's connection each can be somebody else's."""
+        """Reset a proxy's connection to unauthenticated, since each request may come from another client."""
         if connection.is_from_proxy and connection.owner is not None:
             self._take(connection)
             self._give(connection, _BEHIND_A_PROXY)
             self._anonymous[connection] = None
 
     def recognise(self, connection: "Connection", principal: Principal) -> None:
-        """Somebody has shown a good token on a connection."""
+        """Count a connection against the account that has just authenticated on it."""
         if connection.owner is None or connection.owner == principal.account:
             return
         self._take(connection)
@@ -107,7 +118,7 @@ class Connections:
         self._give(connection, principal.account)
 
     def leave(self, connection: "Connection") -> None:
-        """A connection has ended."""
+        """Unregister a closed connection."""
         self._open.discard(connection)
         self._take(connection)
 
@@ -126,7 +137,7 @@ class Connections:
                 del self._owned[owner]
 
     def _choose_eviction(self) -> "Connection":
-        """The oldest of strangers; where there are none, of the member who has most."""
+        """Pick the oldest unauthenticated connection, or else the oldest of the account with the most."""
         if self._anonymous:
             return next(iter(self._anonymous))
         limit = max(self._owned, key=lambda owner: len(self._owned[owner]))
@@ -137,7 +148,7 @@ class Connections:
         connection.transport.abort()
 
     def _sweep(self, loop: AbstractEventLoop) -> None:
-        """End what is overdue, as long as there is any connection."""
+        """Close timed-out connections, and reschedule while any are open."""
         now_s = loop.time()
         for connection in [each for each in self._open if each.is_overdue(now_s)]:
             connection.give_up()
@@ -156,40 +167,40 @@ class Connections:
 
 
 def recognise(scope: Scope, principal: Principal) -> None:
-    """Say whose the connection of a request is; nothing happens where another server has it."""
+    """Attribute a request's connection to its authenticated caller. A no-op under other ASGI servers."""
     connection = scope.get("state", {}).get(CONNECTION)
     if connection is not None:
         connection.registry.recognise(connection, principal)
 
 
 class Connection(HttpToolsProtocol):
-    """uvicorn's, with bounds."""
+    """uvicorn's HTTP protocol with limits on header size, header time and pipelining."""
 
     def __init__(self, registry: Connections, *arguments: Any) -> None:
         super().__init__(*arguments)
-        # What strangers send is no event of the hub's; uvicorn would write a line for each nonsense.
+        # uvicorn would log a warning for every malformed request.
         self.logger = _errors
         self.registry = registry
         self.owner: str | None = None
-        """Whose it is; None when it does not count."""
+        """The address or account that the connection counts against; None once it is evicted."""
         self.is_from_proxy = False
         self.is_closed = False
         self.waiting = set[Task[Any]]()
-        """Requests that nothing has been done for yet."""
+        """Queued requests, which are cancelled if the client disconnects."""
         self._due_s: float | None = None
-        """When the next head has to be here; None while a request is at work."""
+        """Deadline for the next request's headers; None while a request is being handled."""
         self._unread_bytes = 0
-        """What came since the parser understood something: of a head, of trailers, of a chunk's size."""
+        """Bytes received since the parser last completed a header block, a body chunk or a message."""
         self._is_too_large = False
 
     def connection_made(self, transport: Transport) -> None:  # type: ignore[override]
-        """Somebody has come."""
+        """Register the connection and start the header timeout."""
         super().connection_made(transport)
         self._due_s = self.loop.time() + HEADER_TIMEOUT_S
         self.registry.enter(self, self.client[0] if self.client else "unknown")
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """They are gone."""
+        """Unregister the connection and cancel its queued requests."""
         self.registry.leave(self)
         self.is_closed = True
         for task in self.waiting:
@@ -197,7 +208,7 @@ class Connection(HttpToolsProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Something came."""
+        """Parse incoming data, and reject headers that exceed the size limit."""
         self._unread_bytes += len(data)
         super().data_received(data)
         if self._unread_bytes > _HEAD_LIMIT_BYTES and not self.transport.is_closing():
@@ -205,59 +216,59 @@ class Connection(HttpToolsProtocol):
             self.send_400_response("")
 
     def on_message_begin(self) -> None:
-        """The first byte of a request."""
+        """Restart the header timeout for a new request."""
         super().on_message_begin()
         self.registry.begin(self)
         self._due_s = self.loop.time() + HEADER_TIMEOUT_S
         self.scope["state"][CONNECTION] = self
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """A header, or a trailer behind the body."""
+        """Limit the number of headers and trailers."""
         if len(self.headers) > MAX_HEADERS:
             self._is_too_large = True
             raise ValueError("too many headers")
         super().on_header(name, value)
 
     def on_headers_complete(self) -> None:
-        """A request that can be answered."""
+        """Stop the header timeout, and limit pipelining."""
         if len(self.pipeline) >= MAX_PIPELINED:
             raise ValueError("too many requests before the first was answered")
         self._due_s, self._unread_bytes = None, 0
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
-        """A piece of a body."""
+        """Reset the count of unparsed bytes."""
         self._unread_bytes = 0
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        """The end of a body."""
+        """Reset the count of unparsed bytes."""
         self._unread_bytes = 0
         super().on_message_complete()
 
     def on_response_complete(self) -> None:
-        """An answer was given; what is left of its request, and the next one, have their time."""
+        """Start the timeout for the rest of this request and for the next one."""
         super().on_response_complete()
         if self.timeout_keep_alive_task is not None:
             self._due_s = self.loop.time() + IDLE_S + HEADER_TIMEOUT_S
 
     def send_400_response(self, msg: str) -> None:
-        """Say what is wrong with a head, unless an answer is on its way already."""
+        """Reject a malformed or oversized request with a problem document."""
         if self._is_too_large:
             self._refuse(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, "head_too_large", _TOO_LARGE)
         else:
-            self._refuse(HTTPStatus.BAD_REQUEST, "bad_request", "this is no HTTP request")
+            self._refuse(HTTPStatus.BAD_REQUEST, "bad_request", "malformed HTTP request")
 
     def is_overdue(self, now_s: float) -> bool:
-        """Whether a head did not come in time, or nobody takes the end of what was sent."""
+        """Return whether the headers are late, or the client is not reading the end of a response."""
         if self._due_s is None and self.transport.is_closing():
             self._due_s = now_s + IDLE_S
         return self._due_s is not None and now_s >= self._due_s
 
     def give_up(self) -> None:
-        """End what is overdue."""
+        """Close a timed-out connection, with a 408 response if a request had begun."""
         if self._unread_bytes and not self.transport.is_closing():
-            detail = f"the head of the request did not come within {HEADER_TIMEOUT_S:.0f} s"
+            detail = f"the request headers did not arrive within {HEADER_TIMEOUT_S:.0f} s"
             self._refuse(HTTPStatus.REQUEST_TIMEOUT, "too_slow", detail)
         else:
             self.transport.abort()

@@ -1,4 +1,4 @@
-"""Bounds of what a request begins with: its address and its headers."""
+"""Size limits for a request's URL and headers."""
 
 from http import HTTPStatus
 
@@ -13,7 +13,7 @@ MAX_HEADERS = 100
 
 
 class HeaderLimitMiddleware:
-    """Refuses addresses and headers that nobody needs, before anything takes its time to parse them."""
+    """Rejects oversized URLs and headers before the application parses them."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
@@ -29,18 +29,18 @@ class HeaderLimitMiddleware:
 
 
 def _refused(scope: Scope) -> tuple[HTTPStatus, str] | None:
-    """What is wrong with a request's head; backslashes are taken out of its cookies."""
+    """Return the status and message for a violated limit. Also strips backslashes from cookies."""
     query, headers = scope["query_string"], scope["headers"]
     if len(scope["path"]) + len(query) > URL_LIMIT_BYTES:
-        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {URL_LIMIT_BYTES} bytes"
+        return HTTPStatus.REQUEST_URI_TOO_LONG, f"a URL may have at most {URL_LIMIT_BYTES} bytes"
     if query.count(b"&") >= MAX_PARAMETERS:
-        return HTTPStatus.REQUEST_URI_TOO_LONG, f"an address has at most {MAX_PARAMETERS} parameters"
+        return HTTPStatus.REQUEST_URI_TOO_LONG, f"a URL may have at most {MAX_PARAMETERS} parameters"
     size_bytes = 0
     for place, (name, value) in enumerate(headers):
         size_bytes += len(name) + len(value)
         if name == b"cookie" and b"\\" in value:
-            # Python undoes quoting in a time that grows with the square of their number: seconds for one.
-            # No cookie of ours has any.
+            # Python's cookie unquoting takes quadratic time in the number of backslashes. Our cookies have
+            # none.
             headers[place] = (name, value.replace(b"\\", b""))
     if size_bytes > HEADERS_LIMIT_BYTES or len(headers) > MAX_HEADERS:
         limit = f"at most {MAX_HEADERS} headers with {HEADERS_LIMIT_BYTES} bytes"

@@ -1,6 +1,6 @@
-"""Headers of every answer: those for security, unless its route has its own, and a correlation id.
+"""Middleware that adds security headers and a correlation id to every response.
 
-The id is the caller's, if that is a harmless one. It stands in the request's errors, intents and log lines.
+A well-formed `X-Correlation-Id` from the client is reused. The id appears in errors, logs and outbox entries.
 """
 
 import re
@@ -11,7 +11,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from orchestrator.common.correlation import MAX_ID_LENGTH, new_correlation_id, set_correlation_id
 
 DEFAULT_HEADERS = {
-    # For what is no page: nothing may be loaded by it, and nothing may frame it. Pages have their own policy.
+    # API responses may not load anything or be framed. Dashboard pages set their own policy.
     "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
@@ -27,7 +27,7 @@ _ACCEPTED = re.compile(rf"[A-Za-z0-9\-]{{1,{MAX_ID_LENGTH}}}")
 
 
 class HeadersMiddleware:
-    """Adds what is missing; over https also that browsers come back by https only."""
+    """Adds the default headers that a route has not set itself, and HSTS if `is_https`."""
 
     def __init__(self, app: ASGIApp, is_https: bool) -> None:
         self._app = app

@@ -1,4 +1,4 @@
-"""Bodies are JSON and say so: anything else is refused before it is read. Some answers are made here too."""
+"""Strict handling of JSON requests and responses."""
 
 from collections.abc import Callable, Coroutine
 from http import HTTPStatus
@@ -17,35 +17,36 @@ _JSON = "application/json"
 
 
 class UnsupportedMediaTypeError(OrchestratorError):
-    """The body is something else than JSON, or does not say what it is."""
+    """The request body is not declared as uncompressed JSON."""
 
     code = "unsupported_media_type"
     status = HTTPStatus.UNSUPPORTED_MEDIA_TYPE
 
 
 class JsonRequest(Request):
-    """A request whose JSON may be nested only so deep, whatever the interpreter's recursion limit is.
+    """A request whose body has a size limit and is parsed with a nesting limit.
 
-    Libraries raise that limit, and then Python's own parser overflows the stack: the process would end.
+    Some libraries raise Python's recursion limit so far that the standard parser would overflow the stack and
+    crash the process.
     """
 
     @classmethod
     def wrap(cls, request: Request) -> "JsonRequest":
-        """The same request, whose body nobody has read yet."""
+        """Wrap a request whose body has not been read yet."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
     async def body(self) -> bytes:
-        """The body. Raises TooLargeError, RequestTimeoutError."""
+        """Read the body with the default size limit. Raises like `read_body`."""
         return await self.body_within(BODY_LIMIT_BYTES)
 
     async def body_within(self, limit_bytes: int) -> bytes:
-        """The body, if it has no more bytes than that. Raises TooLargeError, RequestTimeoutError."""
+        """Read the body with the given size limit. Raises like `read_body`."""
         if not hasattr(self, "_body"):
             self._body = await read_body(self, limit_bytes)
         return self._body
 
     async def json(self) -> Any:
-        """The body. Raises JSONDecodeError."""
+        """Parse the body as JSON, or raise `JSONDecodeError`."""
         body = await self.body()
         try:
             return from_json(body)
@@ -54,14 +55,14 @@ class JsonRequest(Request):
 
 
 class JsonRoute(APIRoute):
-    """A route whose body, if it takes one, is JSON. Its operation is named as its function, unless told."""
+    """A route that accepts only JSON bodies. Its operation id defaults to the function's name."""
 
     def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
         options["operation_id"] = options.get("operation_id") or endpoint.__name__
         super().__init__(path, endpoint, **options)
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """FastAPI's handler, behind the check."""
+        """Wrap FastAPI's handler in the media type check."""
         handle = super().get_route_handler()
 
         async def handle_json(request: Request) -> Response:
@@ -73,16 +74,16 @@ class JsonRoute(APIRoute):
 
 
 def require_json(request: Request) -> None:
-    """Raises UnsupportedMediaTypeError unless a body, where there is one, is said to be JSON."""
+    """Raise `UnsupportedMediaTypeError` if the request has a body that is not uncompressed JSON."""
     if request.headers.get("Content-Encoding", "identity") != "identity":
-        raise UnsupportedMediaTypeError("a body comes as it is here, not compressed")
+        raise UnsupportedMediaTypeError("compressed request bodies are not supported")
     given = request.headers.get("Content-Type", "").partition(";")[0].strip().lower()
     if given == _JSON or (given.startswith("application/") and given.endswith("+json")):
         return
     if given or request.headers.get("Content-Length", "0") != "0" or "Transfer-Encoding" in request.headers:
-        raise UnsupportedMediaTypeError(f"a body is {_JSON} here, and its Content-Type says so")
+        raise UnsupportedMediaTypeError(f"the body's Content-Type must be {_JSON}")
 
 
 def json_response(response: BaseModel, status: HTTPStatus) -> Response:
-    """What FastAPI would answer with; it has a thread check the answer once more, which takes its time."""
+    """Serialise a model directly, skipping the second validation that FastAPI runs in a thread."""
     return Response(response.model_dump_json(by_alias=True), status, media_type=_JSON)

@@ -1,7 +1,7 @@
-"""The API's description (OpenAPI 3.1): what FastAPI finds, and what holds for all operations alike.
+"""Generates the OpenAPI 3.1 schema.
 
-Each operation gets a summary, the errors that its shape can bring, the headers that ``AuthenticatedRoute`` handles,
-and complete examples, put together from the schemas by the names of the fields.
+FastAPI's schema is extended with summaries, error responses, the headers that `AuthenticatedRoute` handles,
+and examples.
 """
 
 from collections.abc import Sequence
@@ -19,41 +19,40 @@ from orchestrator.web.schema_examples import Examples
 Json = dict[str, Any]
 
 _ABOUT = (
-    "The orchestrator of Collegium: federated fine-tuning among hospital networks that do not trust one "
+    "The REST API of the Collegium hub: federated fine-tuning among hospital networks that do not trust one "
     "central party. Errors are problem documents (RFC 9457) with a stable `code` and a correlation id. "
     "Lists are read page by page: `next_cursor` of one page is `cursor` of the next. Digests are `0x` and 64 "
-    "lower-case hex digits, amounts of token decimal strings in base units, times unix seconds. "
-    "All that the dashboard does is an operation here. Its pages say network for node, hospital for site, "
-    "update for proposal, add-on for adapter, gain for effect, resolution for order, and access for token."
+    "lower-case hex digits, amounts of token decimal strings in base units, times Unix seconds. "
+    "Everything that the dashboard does is also available here."
 )
 _PROBLEMS = {
     400: ("bad_request", "The body cannot be read."),
     401: ("unauthenticated", "No valid token."),
     403: ("not_allowed", "The token's role, or the node's role in the round, does not allow it."),
-    404: ("not_found", "It does not exist, or not yet."),
-    408: ("too_slow", "The body did not come in time."),
-    409: ("wrong_phase", "It contradicts what is recorded."),
-    412: ("precondition_failed", "It was changed since the caller read it."),
+    404: ("not_found", "The resource does not exist, or has not been indexed yet."),
+    408: ("too_slow", "The body did not arrive in time."),
+    409: ("wrong_phase", "The request conflicts with the current state."),
+    412: ("precondition_failed", "The resource has changed since the caller read it."),
     413: ("too_large", "The body is larger than the limit."),
-    414: ("head_too_large", "The address is too long, or has too many parameters."),
-    415: ("unsupported_media_type", "The body is not said to be JSON."),
-    416: ("range_not_satisfiable", "The range holds none of the bytes."),
-    422: ("invalid_request", "What the request says is malformed or wrong."),
-    429: ("too_many_requests", "Too many requests; `Retry-After` says when to ask again."),
+    414: ("head_too_large", "The URL is too long, or has too many parameters."),
+    415: ("unsupported_media_type", "The body's `Content-Type` is not JSON."),
+    416: ("range_not_satisfiable", "The range lies outside the artifact."),
+    422: ("invalid_request", "The request is malformed or invalid."),
+    429: ("too_many_requests", "Rate limit exceeded; see `Retry-After`."),
     431: ("head_too_large", "There are too many headers, or they are too long."),
     500: ("internal", "The hub met an unexpected error; its log has the details under the correlation id."),
-    503: ("unavailable", "Something that the hub depends on does not answer."),
+    503: ("unavailable", "A service that the hub depends on is unavailable."),
     507: ("storage_full", "The store's quota is used up, or its disk is full; nothing was stored."),
 }
-"""For each status, the code of one such problem, and what the status means."""
+"""An example error code and a description for each status."""
 _FOR_THE_KNOWN = ("/v1/", "/dashboard/")
-"""Where nobody is served who shows nothing: no token, no invite."""
+"""Path prefixes that require a credential of some kind."""
 _CORRELATION_ID = "5e1f6c1f8a3a4b0f9a6d7c2e8b9f0a1b"
 _KEY_PARAMETER = {
     "name": KEY_HEADER,
     "in": "header",
     "required": False,
-    "description": "The same request with the same key is done once, and answered again for a day.",
+    "description": "Makes retries safe: the first response is replayed for 24 hours.",
     "schema": {"type": "string", "pattern": f"^{KEY_PATTERN}$"},
     "example": "0f6e2c1e-8f9a-4f5d-9c55-2f4f2a0c7d11",
 }
@@ -61,14 +60,14 @@ _KNOWN_PARAMETER = {
     "name": "If-None-Match",
     "in": "header",
     "required": False,
-    "description": "`ETag` of what the caller has; 304 when it is still the same.",
+    "description": "The `ETag` of a cached response; returns 304 if it is still current.",
     "schema": {"type": "string", "pattern": r'^"[!#-~]{1,100}"$'},
     "example": '"5f0c1d"',
 }
 
 
 def describe(routes: Sequence[BaseRoute]) -> Json:
-    """The description of an app's operations."""
+    """Return the OpenAPI schema for the given routes."""
     description = get_openapi(title="Collegium", version="1", description=_ABOUT, routes=routes)
     schemas = description["components"]["schemas"]
     for unused in ("HTTPValidationError", "ValidationError"):
@@ -93,7 +92,7 @@ def _describe(operation: Json, method: str, path: str, examples: Examples) -> No
     media_types = operation["responses"].get("200", {}).get("content", {})
     if is_secured and method == "get" and "application/json" in media_types:
         parameters.append(_KNOWN_PARAMETER)
-        operation["responses"]["304"] = {"description": "The caller has it already."}
+        operation["responses"]["304"] = {"description": "Not modified."}
     for parameter in parameters:
         parameter.setdefault("example", examples.build(parameter["schema"], parameter["name"]))
     _declare_problems(operation, method, path, is_secured)
@@ -116,7 +115,7 @@ def _declare_problems(operation: Json, method: str, path: str, is_secured: bool)
     if "{" in path:
         statuses.add(404)
     if method in ("put", "post", "patch", "delete"):
-        # A body is read, within limits, before anybody knows whether one is wanted.
+        # The body is read, within limits, even if the operation takes none.
         statuses |= {408, 409, 413}
     if "requestBody" in operation:
         statuses.add(400)
@@ -124,7 +123,7 @@ def _declare_problems(operation: Json, method: str, path: str, is_secured: bool)
             statuses.add(415)
     if "If-Match" in parameters:
         statuses.add(412)
-    # What an operation has declared beyond that, it has declared by number alone.
+    # Routes list additional error statuses by number only.
     statuses |= {int(status) for status in operation["responses"] if int(status) in _PROBLEMS}
     responses = operation["responses"]
     for status in sorted(statuses):
@@ -137,7 +136,7 @@ def _declare_problems(operation: Json, method: str, path: str, is_secured: bool)
 
 
 def _problem(status: int) -> Json:
-    """What is declared of a status, with an example."""
+    """Return the OpenAPI response object for an error status."""
     code, description = _PROBLEMS[status]
     example = build_problem(HTTPStatus(status), code, description, _CORRELATION_ID)
     schema = {"$ref": "#/components/schemas/Problem"}

@@ -1,7 +1,7 @@
-"""Keyset pagination: ``limit`` and ``cursor`` in, ``items`` and ``next_cursor`` out.
+"""Cursor pagination: requests take `limit` and `cursor`, responses have `items` and `next_cursor`.
 
-A cursor is opaque to callers. It names its list and the last item's key, is not secret, and is checked as any
-other input: what no page of this list has given is refused.
+A cursor is opaque but not secret. It encodes the list's name and the last item's key, and is validated like
+any other input.
 """
 
 import base64
@@ -25,32 +25,37 @@ _MAX_KEY_CHARACTERS = 100
 
 @dataclass(frozen=True)
 class Listing:
-    """A list's name, with what it is narrowed down to, and the types of its keys' parts."""
+    """Encodes and decodes the cursors of one list.
+
+    Attributes:
+        name: Identifies the list and its filters, so that cursors of other lists are rejected.
+        key_types: The type of each part of the sort key.
+    """
 
     name: str
     key_types: tuple[type[int] | type[str], ...]
 
     def to_response(self, page: Page[Item]) -> ListPage[Item]:
-        """A page of this list, with the cursor for the next."""
+        """Convert a page into the API's response, with the cursor for the next page."""
         return ListPage(items=page.items, next_cursor=self.cursor(page.next_key))
 
     def cursor(self, key: Key | None) -> str | None:
-        """The cursor for the page after a key."""
+        """Encode a sort key as a cursor."""
         if key is None:
             return None
         text = json.dumps([self.name, *key], separators=(",", ":"))
         return base64.urlsafe_b64encode(text.encode()).rstrip(b"=").decode()
 
     def key(self, cursor: str) -> Key:
-        """The key in a cursor. Raises UnprocessableError."""
+        """Decode a cursor into a sort key, or raise `UnprocessableError`."""
         found = _decoded(cursor)
         if isinstance(found, list) and found[:1] == [self.name]:
             key = tuple(found[1:])
-            # Only one text stands for a key, so that an altered cursor is noticed.
+            # Require the canonical encoding, so that an altered cursor is noticed.
             if self._fits(key) and self.cursor(key) == cursor:
                 return key
         raise UnprocessableError(
-            "the cursor is not one that this list has given; begin without a cursor", code="invalid_cursor"
+            "the cursor does not belong to this list; start again without a cursor", code="invalid_cursor"
         )
 
     def _fits(self, key: tuple[Any, ...]) -> bool:
@@ -61,23 +66,23 @@ class Listing:
 
 @dataclass(frozen=True)
 class Paging:
-    """What of a list is asked for."""
+    """The `limit` and `cursor` query parameters of a request."""
 
     limit: int
     cursor: str | None
 
     def after(self, listing: Listing) -> Key | None:
-        """The key that the page begins after; None for the first page. Raises UnprocessableError."""
+        """Return the sort key to start after, or None for the first page. Raises `UnprocessableError`."""
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:
-        """The same for a list whose key is one number."""
+        """Return the integer key to start after, or `beginning` for the first page."""
         return beginning if self.cursor is None else int(listing.key(self.cursor)[0])
 
 
 def _paging(
     limit: Annotated[
-        int, Query(ge=1, le=MAX_ITEMS, description="how many items at most", examples=[_DEFAULT_ITEMS])
+        int, Query(ge=1, le=MAX_ITEMS, description="page size", examples=[_DEFAULT_ITEMS])
     ] = _DEFAULT_ITEMS,
     cursor: Annotated[
         str | None,

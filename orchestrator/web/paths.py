@@ -1,4 +1,4 @@
-"""Numbers and addresses in paths and queries."""
+"""Types for common path and query parameters."""
 
 from typing import Annotated
 
@@ -10,5 +10,5 @@ TaskInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the task's numbe
 RoundInPath = Annotated[int, Path(ge=1, lt=1 << 32, description="the round's number, from 1")]
 RoundOrBaseInPath = Annotated[int, Path(ge=0, lt=1 << 32, description="a round; 0 is the base model")]
 NodeInPath = Annotated[Address, Path(description="the account that the node was admitted with")]
-TaskInQuery = Annotated[int | None, Query(ge=1, lt=1 << 63, description="only what belongs to this task")]
-NodeInQuery = Annotated[Address | None, Query(description="only what belongs to this node")]
+TaskInQuery = Annotated[int | None, Query(ge=1, lt=1 << 63, description="filter by task")]
+NodeInQuery = Annotated[Address | None, Query(description="filter by node")]

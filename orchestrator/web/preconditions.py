@@ -15,15 +15,15 @@ _MAX_HEADER_CHARACTERS = 2_000
 
 
 def entity_tag(version: str) -> str:
-    """A version as the ``ETag`` header has it."""
+    """Format a version as an `ETag` header value."""
     return f'"{version}"'
 
 
 def apply_etag(request: Request, response: Response) -> Response:
-    """The answer to a read, with an ``ETag``; 304 without a body where the caller has it already.
+    """Add an `ETag` to a successful GET response, or replace it by 304 if the client's copy is current.
 
     Raises:
-        UnprocessableError: ``If-None-Match`` cannot be read.
+        UnprocessableError: `If-None-Match` is malformed.
     """
     if request.method != "GET" or response.status_code != HTTPStatus.OK:
         return response
@@ -38,7 +38,7 @@ def apply_etag(request: Request, response: Response) -> Response:
 
 
 def matches_if_none_match(request: Request, tag: str) -> bool:
-    """Whether ``If-None-Match`` names the tag. Raises UnprocessableError."""
+    """Return whether the request's `If-None-Match` matches a tag. Raises `UnprocessableError`."""
     given = request.headers.get("If-None-Match")
     if given is None:
         return False
@@ -56,9 +56,9 @@ def _expected(
         ),
     ] = None,
 ) -> frozenset[str] | None:
-    """The versions that an edit may meet; None for any."""
+    """Parse `If-Match` into the acceptable versions; None accepts any."""
     tags = None if if_match is None else _tags("If-Match", if_match)
-    # A weak tag never matches here: what it names may differ.
+    # If-Match uses strong comparison, so weak tags never match.
     return None if tags is None else frozenset(version for is_weak, version in tags if not is_weak)
 
 
@@ -66,7 +66,7 @@ ExpectedVersions = Annotated[frozenset[str] | None, Depends(_expected)]
 
 
 def _tags(header: str, value: str) -> list[tuple[bool, str]] | None:
-    """The tags as (weak, version); None for ``*``, which stands for any."""
+    """Parse a header into `(is_weak, version)` pairs, or None for `*`."""
     if value.strip() == "*":
         return None
     found = [_TAG.fullmatch(part.strip()) for part in value[:_MAX_HEADER_CHARACTERS].split(",")]

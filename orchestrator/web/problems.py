@@ -1,4 +1,4 @@
-"""Errors as RFC 9457 problem documents: one mapping from the domain's errors, one shape for all."""
+"""Converts exceptions into RFC 9457 problem documents."""
 
 import logging
 from collections.abc import Mapping
@@ -31,7 +31,7 @@ _HEADERS = {
 
 
 class Problem(BaseModel):
-    """What went wrong, for programs (``code``) and for people (``detail``)."""
+    """An error, with a stable `code` for programs and a `detail` message for users."""
 
     type: str
     title: str
@@ -42,7 +42,14 @@ class Problem(BaseModel):
 
 
 def build_problem(status: HTTPStatus, code: str, detail: str, correlation: str) -> Problem:
-    """A problem, with the type and the title that follow from its code and status."""
+    """Build a problem document.
+
+    Args:
+        status: HTTP status, which also gives the title.
+        code: Stable error code, which also gives the type URI.
+        detail: Message for users.
+        correlation: The request's correlation id.
+    """
     kind = f"urn:collegium:problem:{code}"
     return Problem(
         type=kind, title=status.phrase, status=status, code=code, detail=detail, correlation_id=correlation
@@ -52,7 +59,14 @@ def build_problem(status: HTTPStatus, code: str, detail: str, correlation: str) 
 def problem_response(
     status: HTTPStatus, code: str, detail: str, headers: Mapping[str, str] | None = None
 ) -> JSONResponse:
-    """A problem document."""
+    """Build an error response, and record its code as the refusal reason for the audit log.
+
+    Args:
+        status: HTTP status.
+        code: Stable error code.
+        detail: Message for users.
+        headers: Additional response headers.
+    """
     set_refusal_reason(code)
     problem = build_problem(status, code, detail, correlation_id() or "none")
     given = {**_HEADERS.get(status, {}), **(headers or {})}
@@ -60,7 +74,7 @@ def problem_response(
 
 
 def install(app: FastAPI) -> None:
-    """Answer every error of the app with a problem document."""
+    """Register exception handlers that turn every error into a problem document."""
     for kind in (OrchestratorError, ProtocolError, RequestValidationError, HTTPException):
         app.add_exception_handler(kind, _on_known_error)
     app.add_exception_handler(ClientDisconnect, _on_disconnect)
@@ -68,7 +82,7 @@ def install(app: FastAPI) -> None:
 
 
 def as_problem(error: Exception) -> JSONResponse | None:
-    """The problem document for an error of ours or of a request; None for any other error."""
+    """Convert an expected exception into a problem response. Return None for unexpected ones."""
     match error:
         case OrchestratorError() if error.status is not HTTPStatus.INTERNAL_SERVER_ERROR:
             retry = (
@@ -94,7 +108,7 @@ def _on_known_error(request: Request, error: Exception) -> JSONResponse:
 
 
 def _allowed_methods(request: Request) -> list[str]:
-    """Every method that a path takes: the router names those of the first operation only."""
+    """Collect the methods of all routes for a path; Starlette reports only the first route's."""
     found: set[str] = set()
     for route in request.app.routes:
         if isinstance(route, Route) and route.matches(request.scope)[0] is not Match.NONE:
@@ -104,14 +118,14 @@ def _allowed_methods(request: Request) -> list[str]:
 
 def _of_validation_error(error: RequestValidationError) -> JSONResponse:
     first = error.errors()[0]
-    # What was sent is not repeated: it may hold a secret, and says nothing new to its sender.
+    # Never echo the input, which may hold a secret.
     where = ".".join(str(part) for part in first["loc"])
     detail = sanitize_excerpt(f"{where}: {first['msg']}")
     return problem_response(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_request", detail)
 
 
 def _on_disconnect(_: Request, error: Exception) -> Response:
-    """Nobody hears this answer, and that a client went away is no error of ours."""
+    """Handle a client disconnect, which is not a server error. The response is never delivered."""
     return Response(status_code=HTTPStatus.BAD_REQUEST)
 
 
@@ -121,6 +135,6 @@ def _on_any_error(_: Request, error: Exception) -> JSONResponse:
         HTTPStatus.INTERNAL_SERVER_ERROR,
         "internal",
         "the hub met an unexpected error; its log has the details under the correlation id",
-        # Sent from outside the middleware that adds them to everything else.
+        # This handler runs outside the middleware that normally adds them.
         DEFAULT_HEADERS,
     )

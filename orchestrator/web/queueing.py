@@ -1,6 +1,6 @@
-"""Requests that only wait, for a place or for time to pass, as long as somebody is there to be answered.
+"""Queues requests for a concurrency slot, and drops them if the client disconnects while waiting.
 
-What has begun is not ended: a thread goes on, whoever waits for it.
+Work that has started always runs to completion.
 """
 
 import logging
@@ -18,30 +18,28 @@ from orchestrator.common.errors import OrchestratorError
 logger = logging.getLogger(__name__)
 
 CONNECTION = "collegium_connection"
-"""Where a request's state names its ``ClientConnection``; other servers than ours name none."""
+"""Key of the `ClientConnection` in a request's state. Absent under other ASGI servers."""
 _DISCONNECTED = "collegium_waited_in_vain"
 _running: set[Task[Any]] = set()
-"""Held here, because the event loop alone would let go of a task that nobody waits for any more."""
+"""Strong references to running tasks, which the event loop holds only weakly."""
 
 Result = TypeVar("Result")
 
 
 class ClientConnection(Protocol):
-    """A connection to a client."""
+    """The part of a client's connection that queued requests need."""
 
     is_closed: bool
     waiting: set[Task[Any]]
-    """Cancelled when the client leaves."""
+    """Tasks to cancel when the client disconnects."""
 
 
 @contextmanager
 def cancel_on_disconnect(scope: Scope) -> Iterator[None]:
-    """A block in which nothing is done for a request: it ends when the client has left.
-
-    Else whoever sends a request and leaves would have it kept for as long as it may wait, and the next one.
+    """Abort the enclosed wait if the client disconnects, so that abandoned requests do not pile up.
 
     Raises:
-        ClientDisconnect: nobody is there to be answered.
+        ClientDisconnect: The client has disconnected.
     """
     connection: ClientConnection | None = scope.get("state", {}).get(CONNECTION)
     task = current_task()
@@ -66,13 +64,18 @@ def cancel_on_disconnect(scope: Scope) -> Iterator[None]:
 async def run_in_slot(
     scope: Scope, slot: AbstractAsyncContextManager[None], work: Callable[[], Awaitable[Result]]
 ) -> Result:
-    """What ``work`` gives, in a place that the request waits for, and that is kept to the work's end.
+    """Wait for a concurrency slot, run `work` in it, and return its result.
 
-    The deadline of a request ends the waiting for it and not the work: whoever asked again and again would
-    otherwise have more and more threads at work.
+    The slot is held until the work ends, even if the request times out. A retrying client could otherwise
+    occupy more and more threads.
+
+    Args:
+        scope: The request's ASGI scope.
+        slot: Context manager that acquires the slot.
+        work: Creates the coroutine to run.
 
     Raises:
-        ClientDisconnect: as ``cancel_on_disconnect``; not once the work has begun.
+        ClientDisconnect: The client disconnected before the work started.
     """
     async with AsyncExitStack() as taking:
         with cancel_on_disconnect(scope):
@@ -94,12 +97,12 @@ async def run_in_slot(
 
 
 def _log_error(task: Task[Any]) -> None:
-    """Tell the log what went wrong when nobody waited any more; a refusal is nothing wrong."""
+    """Log an unexpected error of work whose request has already timed out."""
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, (OrchestratorError, ProtocolError, ClientDisconnect)):
         logger.error("unexpected error, after the request's deadline", exc_info=error)
 
 
 def disconnected_while_queued(scope: Scope) -> bool:
-    """Whether the client left before anything was done for it: it was refused nothing."""
+    """Return whether the client disconnected before its request was handled."""
     return _DISCONNECTED in scope.get("state", {})

@@ -1,4 +1,4 @@
-"""Examples for the API's description, put together from JSON schemas."""
+"""Generates example values for the OpenAPI schema."""
 
 from typing import Any
 
@@ -64,13 +64,13 @@ _BY_PATTERN = {
 
 
 class Examples:
-    """Makes examples of the schemas that a description's components hold."""
+    """Builds examples from JSON schemas, resolving references in `schemas`."""
 
     def __init__(self, schemas: Json) -> None:
         self._schemas = schemas
 
     def build(self, schema: Json, name: str) -> Any:
-        """An example of a schema, for a field of that name."""
+        """Return an example value for a schema, using a realistic one if the field's `name` is known."""
         schema = self._resolved(schema)
         for given in ("example", "const", "default"):
             if schema.get(given) is not None:
@@ -95,7 +95,7 @@ class Examples:
         if alternatives:
             rest = {key: value for key, value in schema.items() if key not in ("anyOf", "oneOf", "allOf")}
             first = next((each for each in alternatives if each.get("type") != "null"), alternatives[0])
-            # A null among the alternatives may be what the name stands for.
+            # Remember that null is allowed, because it is the example for some names.
             may_be_null = any(each.get("type") == "null" for each in alternatives)
             return self._resolved(first) | rest | ({"nullable": True} if may_be_null else {})
         return schema

@@ -1,4 +1,4 @@
-"""What routes work with. They name a service by its class, so nothing here knows a subject."""
+"""The service container that routes receive. Lookup is by class, so it imports no feature."""
 
 from typing import Annotated, Protocol, TypeVar, cast
 
@@ -12,14 +12,21 @@ Service = TypeVar("Service")
 
 
 class Tokens(Protocol):
-    """What every route needs of ``identity``, which has routes itself."""
+    """The part of `identity` that every route needs, as an interface to avoid an import cycle."""
 
     def authenticate(self, token: str) -> Principal | None:
-        """Who holds the token; None when it is worth nothing."""
+        """Return the holder of an API token, or None if it is invalid."""
 
 
 class Services:
-    """One of each: ``services[GovernanceActionService]``. What is written to ``records`` is audited."""
+    """Holds one instance of each service, looked up as `services[DraftService]`.
+
+    Args:
+        database: The audited database.
+        clock: Source of the current time.
+        tokens: Authenticates API tokens.
+        *others: All other services.
+    """
 
     def __init__(self, database: Database, clock: Clock, tokens: Tokens, *others: object) -> None:
         self.database = database
@@ -28,18 +35,18 @@ class Services:
         self._by_class = {type(service): service for service in (tokens, *others)}
 
     def __getitem__(self, kind: type[Service]) -> Service:
-        """The service of a class. Raises KeyError."""
+        """Return the instance of a service class, or raise `KeyError`."""
         return cast(Service, self._by_class[kind])
 
 
 def get_services(request: Request) -> Services:
-    """The app's services."""
+    """Return the service container of the request's application."""
     found: Services = request.app.state.services
     return found
 
 
 async def _services(request: Request) -> Services:
-    # Asynchronous, so that no thread is asked for it.
+    # Async, so that FastAPI does not run it in a thread.
     return get_services(request)
 
 

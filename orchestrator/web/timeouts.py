@@ -1,9 +1,10 @@
-"""Nobody holds the hub up for ever: a deadline for every request, and for each piece of a stream.
+"""Request timeouts, and idle timeouts for streaming responses.
 
-A request that is no stream, its body and its answer included, has ``REQUEST_TIMEOUT_S``. Artifacts, exports
-and streams of events may last; each piece of what they send has to be taken within ``IDLE_TIMEOUT_S`` (of
-what they receive: ``uploads``). A thread that works for a request is not ended by this: the client is told,
-and whoever asks again with the same ``Idempotency-Key`` is answered once it is done.
+An ordinary request must finish within `REQUEST_TIMEOUT_S`. Artifacts, exports and event streams may take
+longer, but the client must read each chunk within `IDLE_TIMEOUT_S`.
+
+A timeout does not stop the handler's thread. A client that retries with the same `Idempotency-Key` gets the
+result once it is ready.
 """
 
 import asyncio
@@ -24,11 +25,11 @@ logger = logging.getLogger(__name__)
 
 
 class _SlowClientError(Exception):
-    """A piece of a stream was not taken in time. No OSError: that is a client who left."""
+    """The client did not read a chunk in time. Not an `OSError`, which would mean a disconnect."""
 
 
 async def _send_in_chunks(message: Message, send: Send) -> None:
-    """Hand a large body on as fast as it is taken: the server keeps a copy of what is not."""
+    """Send a large body in chunks, so that the server does not buffer a copy for a slow client."""
     body: bytes = message.get("body", b"")
     for start in range(0, len(body) - CHUNK_BYTES, CHUNK_BYTES):
         await send({"type": message["type"], "body": body[start : start + CHUNK_BYTES], "more_body": True})
@@ -38,7 +39,14 @@ async def _send_in_chunks(message: Message, send: Send) -> None:
 
 
 class TimeoutMiddleware:
-    """Ends what takes too long: with 503 where nothing was answered yet, else by ending the connection."""
+    """Responds with 503 on timeout, or closes the connection if the response has already started.
+
+    Args:
+        app: The wrapped application.
+        streamed_prefix: Path prefix of streaming routes, which have only an idle timeout.
+        request_timeout_s: Total time for an ordinary request.
+        idle_timeout_s: Time for the client to read one chunk of a stream.
+    """
 
     def __init__(
         self,
@@ -81,9 +89,9 @@ class TimeoutMiddleware:
                 await self._app(scope, receive, send_in_time)
         except (TimeoutError, _SlowClientError):
             if has_begun:
-                # The server closes a connection whose answer was not completed.
-                logger.warning("an answer was not taken in time")
+                # uvicorn closes the connection of an incomplete response.
+                logger.warning("a client did not read its response in time")
                 return
-            detail = f"the hub could not answer within {self._request_timeout_s:.0f} s"
+            detail = f"the hub could not respond within {self._request_timeout_s:.0f} s"
             late = problem_response(HTTPStatus.SERVICE_UNAVAILABLE, "deadline_exceeded", detail)
             await late(scope, receive, send)

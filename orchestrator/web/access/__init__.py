@@ -1,1 +1,1 @@
-"""Who asks, what each role may do, and how often and how many at a time."""
+"""Access control: principals, permissions, rate limits and concurrency limits."""

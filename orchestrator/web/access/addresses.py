@@ -1,4 +1,4 @@
-"""Whose an address is, as far as bounds are concerned."""
+"""Normalises client IP addresses for rate limiting."""
 
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
@@ -8,10 +8,10 @@ _INTERFACE_BITS = 64
 
 @lru_cache(maxsize=4096)
 def normalize_address(address: str) -> str:
-    """What one subscriber can choose freely counts as one: a /64 of IPv6, an address of IPv4.
+    """Return the rate limit key for an IP address: the address for IPv4, its /64 prefix for IPv6.
 
-    An IPv4 address that is written as one of IPv6 (``::ffff:192.0.2.1``) is that address. What is no address
-    is what it is: a Unix socket, a test.
+    A subscriber can choose any address within a /64. IPv4-mapped addresses count as IPv4, and anything that
+    is not an IP address is returned unchanged.
     """
     try:
         parsed = ip_address(address)

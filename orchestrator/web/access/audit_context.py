@@ -1,7 +1,7 @@
-"""Who asks for what, as the audit log and the bounds need to know it.
+"""The caller and operation of the current request, for the audit log and for quotas.
 
-``audit_as`` says who is at work; it travels with the request by a context variable, so that no service can
-forget to hand it on. What the worker does by itself is no attempt of anybody and leaves no rows.
+The context travels in a context variable, so no service can forget to pass it on. The worker's own activity
+has no context and is not audited.
 """
 
 import os
@@ -20,7 +20,7 @@ _MAX_TEXT = 200
 
 @dataclass(frozen=True)
 class AuditAction:
-    """What somebody asks for, as far as it is known when it is recorded."""
+    """The operation that a caller requested, and its subjects."""
 
     operation: str
     correlation_id: str
@@ -32,9 +32,9 @@ class AuditAction:
 
 @dataclass
 class AuditContext:
-    """A request or a command at work: who it is by, and why it was refused, are found out on the way.
+    """A request or command in progress. Its caller and refusal reason are filled in as they become known.
 
-    ``account`` is whom bounds count: the address, until somebody is known.
+    `account` is the key for quotas: the client's address until the caller is authenticated.
     """
 
     action: Callable[[], AuditAction]
@@ -45,11 +45,11 @@ class AuditContext:
 
     @property
     def is_anonymous(self) -> bool:
-        """Whether nobody is known yet. The role tells, not the name: who makes a token names it at will."""
+        """Whether the caller is unauthenticated. Checks the role, since a token can be given any name."""
         return self.role == NO_ROLE
 
     def entry(self, outcome: AuditOutcome, now_unix_s: int) -> AuditEntry:
-        """What the log says of it."""
+        """Build the audit log entry for this request."""
         action = self.action()
         return AuditEntry(
             time_unix_s=now_unix_s,
@@ -67,7 +67,7 @@ class AuditContext:
 
 
 def build_local_context(operation: str) -> AuditContext:
-    """A command on the hub's own machine, by whoever runs it there."""
+    """Return the audit context for a command that runs on the hub's own machine."""
     action = AuditAction(operation, new_correlation_id())
     return AuditContext(lambda: action, f"uid {os.geteuid()}", "host")
 
@@ -77,7 +77,7 @@ current_audit_context: ContextVar[AuditContext | None] = ContextVar("audited_att
 
 @contextmanager
 def audit_as(attempt: AuditContext) -> Iterator[AuditContext]:
-    """Record what is done within the block as this attempt's."""
+    """Attribute all changes within the block to the given context."""
     token = current_audit_context.set(attempt)
     try:
         yield attempt
@@ -86,20 +86,26 @@ def audit_as(attempt: AuditContext) -> Iterator[AuditContext]:
 
 
 def identify(principal: str, role: str, account: str | None = None) -> None:
-    """Say who the attempt at hand is by; nothing happens where none is."""
+    """Record the authenticated caller in the current audit context, if there is one.
+
+    Args:
+        principal: The caller's name.
+        role: The caller's role.
+        account: Key for quotas; defaults to `role:principal`.
+    """
     attempt = current_audit_context.get()
     if attempt is not None:
         attempt.principal, attempt.role, attempt.account = principal, role, account or f"{role}:{principal}"
 
 
 def get_quota_account() -> tuple[str, bool]:
-    """Whom bounds count for the attempt at hand, and whether that is somebody known."""
+    """Return the current caller's quota key, and whether the caller is authenticated."""
     attempt = current_audit_context.get()
     return ("here", True) if attempt is None else (attempt.account, not attempt.is_anonymous)
 
 
 def set_refusal_reason(reason: str) -> None:
-    """Say why the attempt at hand is refused; nothing happens where none is."""
+    """Record why the current request was refused, if there is an audit context."""
     attempt = current_audit_context.get()
     if attempt is not None:
         attempt.reason = reason

@@ -1,7 +1,7 @@
-"""Who is at work: so many requests of each principal at a time, and the others in turn.
+"""Fair concurrency limits for requests, per principal and in total.
 
-Nobody is refused here. A request that waits holds a connection and its head, not yet a body or a thread; how
-long it may wait is the request's own deadline, and how many connections there are is bounded by the server.
+Requests over the limit are queued, never rejected. A queued request holds only its connection and headers.
+The request timeout limits its wait, and the connection limit caps the queue.
 """
 
 import asyncio
@@ -18,28 +18,28 @@ from orchestrator.web.access.principal import Principal
 
 MAX_AUTHENTICATED = 96
 MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 32, "coordinator": 32, "operator": 8, "auditor": 8}
-"""The hub's own programs hand in what all networks have signed, and what comes together is done together."""
+"""Admin and coordinator relay messages for all networks, and concurrent messages share a transaction."""
 
 AnonymousWork = Literal["request", "provider"]
 MAX_ANONYMOUS: dict[AnonymousWork, int] = {"request": 8, "provider": 4}
-"""By what it takes: a short look, or an answer of the identity provider."""
+"""Separate limits for short requests and for requests that wait for the identity provider."""
 MAX_PER_ADDRESS: dict[AnonymousWork, int] = {"request": 2, "provider": 1}
 MAX_CREDENTIAL_LOOKUPS = 16
-"""At tokens and sessions, which anybody may have made up: where many come, each address has its turn."""
+"""Concurrent token and session lookups. Anyone can trigger them, so they are queued per address."""
 THREADS = MAX_AUTHENTICATED + sum(MAX_ANONYMOUS.values()) + MAX_CREDENTIAL_LOOKUPS + 24
-"""One for each who is at work, and some for what streams read."""
+"""Size of the thread pool: one thread per slot, plus some for streams."""
 
 
 @dataclass(eq=False)
 class _Waiter:
-    """A request that waits for its turn."""
+    """A queued request."""
 
     max_per_key: int
     ready: asyncio.Future[None]
     is_given: bool = False
 
     def give(self) -> None:
-        """Let it begin; its event loop may be another one than this."""
+        """Wake the request, which may belong to another event loop."""
         self.is_given = True
         self.ready.get_loop().call_soon_threadsafe(self._wake)
 
@@ -49,18 +49,22 @@ class _Waiter:
 
 
 class ConcurrencyLimiter:
-    """``limit`` at work altogether; where several principals wait, each gets a place in turn."""
+    """An async semaphore with a limit per key and round-robin fairness between keys.
+
+    Args:
+        limit: Maximum number of slots in use across all keys.
+    """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._running = Counter[str]()
         self._waiting = OrderedDict[str, deque[_Waiter]]()
-        # An application may be served by several event loops, as tests do it.
+        # Tests serve one application from several event loops.
         self._lock = threading.Lock()
 
     @asynccontextmanager
     async def slot(self, principal: str, max_per_key: int) -> AsyncIterator[None]:
-        """A block of a principal's work, of which ``max_per_key`` are under way at a time."""
+        """Hold a slot for `principal`, waiting while it already has `max_per_key` or none is free."""
         await self._begin(principal, max_per_key)
         try:
             yield
@@ -89,7 +93,7 @@ class ConcurrencyLimiter:
         return self._running.total() < self._limit and self._running[principal] < max_per_key
 
     def _end(self, principal: str) -> None:
-        """Give a place back, and to whoever's turn it is."""
+        """Release a slot and pass it to the next key in turn."""
         self._running[principal] -= 1
         if not self._running[principal]:
             del self._running[principal]
@@ -111,7 +115,7 @@ class ConcurrencyLimiter:
 
 
 class RequestSlots:
-    """Places for who has shown a good credential, others for strangers: neither waits for the other."""
+    """Separate concurrency limits, so that unauthenticated clients cannot delay authenticated ones."""
 
     def __init__(self) -> None:
         self._members = ConcurrencyLimiter(MAX_AUTHENTICATED)
@@ -119,15 +123,15 @@ class RequestSlots:
         self._lookups = ConcurrencyLimiter(MAX_CREDENTIAL_LOOKUPS)
 
     def for_lookup(self, address: str) -> AbstractAsyncContextManager[None]:
-        """A block that looks up who somebody is."""
+        """Hold a slot for checking a credential from this address."""
         return self._lookups.slot(normalize_address(address), MAX_CREDENTIAL_LOOKUPS)
 
     def for_principal(self, principal: Principal) -> AbstractAsyncContextManager[None]:
-        """A block of work for somebody known."""
+        """Hold a slot for an authenticated request."""
         return self._members.slot(principal.account, MAX_PER_PRINCIPAL[principal.role])
 
     def for_anonymous(
         self, address: str, work: AnonymousWork = "request"
     ) -> AbstractAsyncContextManager[None]:
-        """A block of work for somebody who has shown nothing yet."""
+        """Hold a slot for an unauthenticated request from this address."""
         return self._anonymous[work].slot(normalize_address(address), MAX_PER_ADDRESS[work])

@@ -1,7 +1,7 @@
-"""Which role may do what: the only place that says so.
+"""The permission table: which roles may call which operation.
 
-Every operation of the API has one row; a route without a row cannot be made. ``docs/roles.md`` is held to
-it, and a test tries every operation as every role.
+Creating a route without an entry fails. Tests call every operation as every role, and compare the table with
+the documentation.
 """
 
 from contracts.api.identity import Role
@@ -15,7 +15,7 @@ _NODES: tuple[Role, ...] = ("admin", "operator", "coordinator")
 _USERS: tuple[Role, ...] = ("admin", "operator", "auditor")
 
 OPEN_OPERATIONS = frozenset({"health", "readiness", "create_challenge", "sign_in_node", "enrol"})
-"""Operations that need no credential; an enrolment shows its invite, a sign-in its signature."""
+"""Operations without an API token. Enrolment presents an invite, and sign-in a signature."""
 
 REVOCATION_OPERATIONS = frozenset(
     {
@@ -27,11 +27,10 @@ REVOCATION_OPERATIONS = frozenset(
         "remove_passkey",
     }
 )
-"""What ends something that was counted when it was made. Whoever has a stolen token could keep its owner from
-ending it otherwise."""
+"""Rate limited per token instead of per account, so that a thief cannot block the revocation."""
 
 ALLOWED: dict[str, tuple[Role, ...]] = {
-    # What the chain has made public, and how the hub is doing.
+    # Public chain data and the hub's status.
     "describe": _ALL,
     "follow_events": _ALL,
     "get_artifact": _ALL,
@@ -57,9 +56,9 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_task_evaluations": _ALL,
     "list_tasks": _ALL,
     "get_artifact_size": _ALL,
-    # An adapter before the chain has made it public.
+    # Adapters whose proposals are still sealed.
     "get_unpublished_artifact": _ROUNDS,
-    # What nodes sign. An operator hands in for its own node only.
+    # Nodes' signed messages. An operator submits only for its own node.
     "approve_task": _NODES,
     "revoke_task": _NODES,
     "rotate_signer": _NODES,
@@ -73,7 +72,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "reveal": _ROUNDS,
     "attest": _ROUNDS,
     "report_absences": _ROUNDS,
-    # The council's and the consortium's business.
+    # Consortium administration.
     "admit_node": _ADMIN,
     "create_task": _ADMIN,
     "pause_task": _ADMIN,
@@ -87,7 +86,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "preview_draft": _ADMIN,
     "draft_task": _ADMIN,
     "get_task_draft": _ADMIN,
-    # Orders. A member's signature is its own proof, so a member needs no more than an auditor's token.
+    # Governance actions. The signature authorises the call, so a member needs only an auditor's token.
     "get_council": _ALL,
     "list_actions": _ALL,
     "get_action": _ALL,
@@ -100,14 +99,14 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "explain_fault": ("operator",),
     "uphold_fault": _ADMIN,
     "list_comments": _USERS,
-    # How networks come in.
+    # Enrolment.
     "invite_network": _ADMIN,
     "approve_enrolment": _ADMIN,
     "end_enrolment": _ADMIN,
     "refuse_enrolment": _ADMIN,
     "get_enrolment": ("admin", "auditor"),
     "list_enrolments": ("admin", "auditor"),
-    # What networks declare. Only a node's operator declares for it, and sees nobody else's.
+    # Networks' reports. An operator writes and reads only its own network's.
     "publish_policy": ("operator",),
     "report_sites": ("operator",),
     "get_policy": _USERS,
@@ -119,7 +118,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_withdrawal": _USERS,
     "list_withdrawals": _USERS,
     "record_remedy": _ADMIN,
-    # Papers. A bundle holds the audit log.
+    # Compliance reports. An evidence bundle includes the audit log.
     "get_processing_record": _USERS,
     "export_evidence": ("admin", "auditor"),
     "export_audit_log": ("admin", "auditor"),
@@ -127,7 +126,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_audit_rows": ("admin", "auditor"),
     "get_audit_state": ("admin", "auditor"),
     "verify_audit_log": ("admin", "auditor"),
-    # People's sessions.
+    # Users and sessions.
     "create_ticket": _USERS,
     "open_dashboard": _USERS,
     "list_sessions": ("admin", "auditor"),
@@ -138,7 +137,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "delete_user": _ADMIN,
     "add_passkey": _USERS,
     "remove_passkey": _USERS,
-    # How busy the hub is, and who is told of what happens.
+    # Metrics and webhooks.
     "get_metrics": _ALL,
     "create_webhook": _ADMIN,
     "list_webhooks": _ADMIN,
@@ -146,8 +145,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_deliveries": _ADMIN,
     "replay_delivery": _ADMIN,
     "try_webhook": _ADMIN,
-    # Tokens. An operator sees and makes tokens of its own node only; whoever holds a token may see,
-    # replace and revoke it.
+    # API tokens. An operator manages only its own node's; anyone can read, rotate and revoke their own token.
     "get_current_token": _ALL,
     "rotate_token": _ALL,
     "revoke_token": _ALL,
@@ -158,10 +156,10 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
 
 
 def get_allowed_roles(operation: str) -> tuple[Role, ...]:
-    """The roles that an operation is for.
+    """Return the roles that may call an operation.
 
     Raises:
-        LookupError: it has no row here, which is a mistake of whoever added it.
+        LookupError: The operation is missing from `ALLOWED`, which is a programming error.
     """
     if operation not in ALLOWED:
         raise LookupError(f"the operation {operation} has no row in orchestrator/web/access/permissions.py")
@@ -169,34 +167,34 @@ def get_allowed_roles(operation: str) -> tuple[Role, ...]:
 
 
 def may(principal: Principal, operation: str) -> bool:
-    """Whether the role allows the operation, and the credential was not narrowed to others."""
+    """Return whether both the principal's role and its token's scope allow an operation."""
     if principal.operations is not None and operation not in principal.operations:
         return False
     return principal.role in get_allowed_roles(operation)
 
 
 def require(principal: Principal, operation: str) -> None:
-    """Raises NotAllowedError, with a sentence that says what is needed, unless ``may``."""
+    """Raise `NotAllowedError`, naming what is missing, unless the principal may call the operation."""
     roles = get_allowed_roles(operation)
     if principal.role not in roles:
         needed = " or ".join(roles)
         raise NotAllowedError(f"this needs the role {needed}; yours is {principal.role}")
     if not may(principal, operation):
-        raise NotAllowedError(f"this token was narrowed to other operations than {operation}")
+        raise NotAllowedError(f"this token's scope does not include {operation}")
 
 
 def require_node(principal: Principal, node: str) -> None:
-    """Raises NotAllowedError when an operator acts for another network's node."""
+    """Raise `NotAllowedError` if the principal is the operator of a different node."""
     if principal.role == "operator" and principal.node != node:
         raise NotAllowedError(f"you operate the node {principal.node}, not {node}")
 
 
 def require_fresh(principal: Principal, now_unix_s: int) -> None:
-    """Raises NotAllowedError for a session that was opened long ago."""
+    """Raise `NotAllowedError` if the principal's session is older than 30 minutes."""
     if not principal.is_fresh(now_unix_s):
         raise NotAllowedError("this needs a sign-in of the last half hour", code="sign_in_again")
 
 
 def list_operations(role: Role) -> frozenset[str]:
-    """All that a role may do."""
+    """Return the ids of all operations that a role may call."""
     return frozenset(operation for operation, roles in ALLOWED.items() if role in roles)

@@ -1,4 +1,4 @@
-"""Who asks, and in which role."""
+"""The authenticated caller."""
 
 from dataclasses import dataclass, field
 from typing import get_args
@@ -8,15 +8,20 @@ from contracts.api.identity import Role
 ROLES: tuple[Role, ...] = get_args(Role)
 FRESH_S = 30 * 60
 GRANT = "grant of a round"
-"""The name of those tokens of a node that are not its operators', and of no others."""
+"""Reserved name of the tokens with which a node transfers a round's artifacts."""
 
 
 @dataclass(frozen=True)
 class Principal:
-    """Somebody whose credential was checked; it is worthless from ``expires_unix_s`` on.
+    """An authenticated caller.
 
-    An operator is bound to the ``node`` of its network, nobody else is to any. ``operations`` None means all
-    that the role may do; else only these. ``token`` is the number of the token that was shown, if it was one.
+    Attributes:
+        name: Name of the token or user.
+        role: Determines the permissions.
+        expires_unix_s: When the credential expires.
+        node: The operator's node; None for all other roles.
+        operations: The token's scope, or None for everything that the role allows.
+        token: Id of the API token, if one was used.
     """
 
     name: str
@@ -26,9 +31,9 @@ class Principal:
     operations: frozenset[str] | None = None
     token: int | None = None
     user: int | None = None
-    """The number of who is at a browser, if the hub knows them by name."""
+    """Id of the signed-in dashboard user, if any."""
     signed_in_unix_s: int | None = None
-    """Since when there is the session; None for a token."""
+    """When the browser session began; None for API tokens."""
     session: int | None = None
     """The id of the browser session, if the request came with one."""
     passkey: int | None = None
@@ -37,19 +42,19 @@ class Principal:
     """The hash of the API token that was presented; it changes when the token is rotated."""
 
     def is_fresh(self, now_unix_s: int) -> bool:
-        """Whether it may make what outlasts it: an old cookie is the likeliest thing to be stolen."""
+        """Return whether the caller may create credentials. Old sessions may not, as cookies get stolen."""
         return self.signed_in_unix_s is None or now_unix_s < self.signed_in_unix_s + FRESH_S
 
     @property
     def key(self) -> str:
-        """What tells this caller from every other."""
+        """A key that is unique to this credential."""
         return f"{self.role}:{self.name}:{self.node}:{self.token}"
 
     @property
     def account(self) -> str:
-        """Whom bounds count: however many tokens a network's operators have, they are one.
+        """The key for rate limits and quotas. All operator tokens of a network share one.
 
-        Its grants are another: a thief among its operators does not keep it from its rounds.
+        Round grants have a separate key, so a stolen operator token cannot lock a network out of its rounds.
         """
         if self.name == GRANT:
             return f"grant:{self.node}"

@@ -6,11 +6,18 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 MAX_KEYS = 20_000
-"""Keys may be invented (addresses, names). Who has not come for the longest time is forgotten first."""
+"""Clients can invent keys, so the least recently used ones are evicted."""
 
 
 class RateLimiter:
-    """Per-key rate limiter (GCRA). Thread-safe; counts within one process."""
+    """Per-key rate limiter (GCRA). Thread-safe; counts within one process.
+
+    Args:
+        burst: Requests allowed without delay.
+        interval_s: Seconds between requests after the burst.
+        max_keys: Maximum number of keys to track.
+        now_s: Monotonic clock.
+    """
 
     def __init__(
         self,
@@ -24,13 +31,17 @@ class RateLimiter:
         self._max_keys = max_keys
         self._now_s = now_s
         self._due_s: OrderedDict[str, float] = OrderedDict()
-        """When all that a key was let through would have been, had it made every pause."""
+        """Each key's theoretical arrival time."""
         self._lock = threading.Lock()
 
     def take(self, key: str, max_wait_s: float = 0.0, cost: int = 1) -> float:
-        """How long whoever has the key must wait before going on.
+        """Count a request and return the number of seconds that it must wait.
 
-        Longer than allowed: it may not go on, and nothing was counted.
+        Args:
+            key: The client to count against.
+            max_wait_s: Longest acceptable wait. If the result is larger, the request was not counted and must
+                be rejected.
+            cost: Number of requests that this one counts as.
         """
         now_s = self._now_s()
         with self._lock:
@@ -44,5 +55,5 @@ class RateLimiter:
         return wait_s
 
     def __len__(self) -> int:
-        """How many keys are known."""
+        """Return the number of tracked keys."""
         return len(self._due_s)

@@ -1,4 +1,4 @@
-"""How often something may happen."""
+"""Parsing of rate limits such as `600/minute`."""
 
 import re
 from dataclasses import dataclass
@@ -9,23 +9,23 @@ _WRITTEN = re.compile(r"([1-9][0-9]{0,11})/(second|minute|hour|day)")
 
 @dataclass(frozen=True)
 class Rate:
-    """``amount`` within each ``window_s``."""
+    """A rate of `amount` requests per `window_s` seconds."""
 
     amount: int
     window_s: int
 
     @classmethod
     def parse(cls, text: str) -> "Rate":
-        """``600/minute``. Raises ValueError."""
+        """Parse a rate such as `600/minute`, or raise `ValueError`."""
         written = _WRITTEN.fullmatch(text)
         if written is None:
             raise ValueError(
-                f"{text!r} is no limit; write one like 600/minute, by second, minute, hour or day"
+                f"{text!r} is not a rate limit; write one like 600/minute, per second, minute, hour or day"
             )
         return cls(int(written[1]), _SECONDS[written[2]])
 
     def share(self, processes: int) -> "Rate":
-        """What one of several processes allows. Raises ValueError when there is less than one for each."""
+        """Divide the rate among processes. Raises `ValueError` if that leaves less than one request each."""
         if self.amount < processes:
             raise ValueError(f"{self.amount} is less than one for each of {processes} processes")
         return Rate(self.amount // processes, self.window_s)

@@ -1,10 +1,8 @@
-"""How often whoever asks may ask; counted in this process, for each principal by itself.
+"""The API's rate limits. Each process enforces its share, so together they never exceed a limit.
 
-Where several processes answer for one hub, each allows its share of a limit: together they never allow more.
-
-Nobody is refused for what others do. So nothing that a member needs is counted by address: hundreds of
-hospitals may have the same one. A wrong token is no guess that could ever be right, it has 256 random bits;
-what it costs is work, so the answers to an address that shows many of them come late.
+Authenticated callers are limited per account and never per address, because hundreds of hospitals may share
+one. Invalid tokens cannot be guessed right (they have 256 random bits) but cost work, so responses to an
+address that sends many are delayed.
 """
 
 import math
@@ -19,25 +17,29 @@ from orchestrator.web.access.rate_limiter import RateLimiter
 from orchestrator.web.access.rates import Rate
 
 AUTH_FAILURE_BURST = 60
-"""Wrong credentials of an address that are answered at once; then one after each pause."""
+"""Failed authentications per address before responses are delayed."""
 AUTH_FAILURE_INTERVAL_S = 0.1
 MAX_AUTH_FAILURE_DELAY_S = 2.0
-"""An honest client whose token has ended waits no longer to be told, whoever shares its address."""
+"""Caps the delay for an honest client with an expired token that shares an attacker's address."""
 
 PRIVILEGED_RATE_FACTOR = 5
-"""How much more than a network an admin and the coordinator may ask, who do so for everybody."""
+"""Admins and the coordinator act for all networks, and get this multiple of the rate limit."""
 _ALL = "all"
 ANONYMOUS_SHARES = 20
-"""So many at least have to join in before strangers have used up what all of them together may ask."""
+"""Number of addresses that it takes to exhaust the shared limit for unauthenticated clients."""
 BODY_BYTES_PER_REQUEST = 1 << 14
-"""A body counts as one more request for each of these, because reading JSON takes the processor."""
+"""Each block of this size in a body counts as one more request, since parsing JSON costs CPU time."""
 
 
 @dataclass(frozen=True)
 class Limits:
-    """Written like ``600/minute``; ``requests`` None: no limit per principal.
+    """Rate limits for all API processes together, written like `600/minute`.
 
-    They hold for all ``processes`` of the API together.
+    Attributes:
+        requests: Limit per account; None for no limit.
+        contract_signatures: Limit on ERC-1271 signature checks, each of which is an RPC call.
+        auth_failure_interval_s: Delay between responses to an address that keeps failing authentication.
+        processes: Number of API processes that share the limits.
     """
 
     requests: str | None = "6000/minute"
@@ -46,54 +48,54 @@ class Limits:
     processes: int = 1
 
     def check(self) -> None:
-        """Raises ValueError when one of them cannot be read, or has no share for each process."""
+        """Raise `ValueError` if a limit is malformed, or too small to divide among the processes."""
         for limit in (self.requests, self.contract_signatures):
             if limit is not None:
                 self.share(limit)
 
     def share(self, limit: str) -> Rate:
-        """What one process allows of a limit. Raises ValueError as ``check``."""
+        """Return one process's share of a limit. Raises like `check`."""
         return Rate.parse(limit).share(self.processes)
 
 
 class Throttle:
-    """Counts, and refuses what is too much."""
+    """Enforces the API's rate limits. Its `check_*` methods raise `TooManyRequestsError`."""
 
     def __init__(self, limits: Limits) -> None:
         self._requests = {} if limits.requests is None else _by_role(limits.share(limits.requests))
         self._contract_signatures = _build_limiter(limits.share(limits.contract_signatures))
         anonymous_rate = limits.share(limits.contract_signatures)
         self._anonymous_signatures = _build_limiter(anonymous_rate)
-        """Of all strangers together: what the chain's provider is asked may cost money."""
+        """Shared by all unauthenticated clients, because RPC calls may cost money."""
         self._signatures_per_address = _build_limiter(
             Rate(max(1, anonymous_rate.amount // ANONYMOUS_SHARES), anonymous_rate.window_s)
         )
         self._refusals = RateLimiter(AUTH_FAILURE_BURST, limits.auth_failure_interval_s)
 
     def check_request(self, principal: Principal, operation: str | None = None) -> None:
-        """Somebody known asks for something. Raises TooManyRequestsError.
+        """Count a request against the caller's rate limit.
 
-        What ends a token counts for the token that asks: else a thief could keep a member from it.
+        Revocations count per token instead of per account, so that a thief cannot block them.
         """
         if self._requests:
             account = principal.key if operation in REVOCATION_OPERATIONS else principal.account
             _require(self._requests[principal.role].take(account))
 
     def check_body(self, principal: Principal, size_bytes: int) -> None:
-        """Somebody known sent a body; a large one takes as long as many requests. Raises TooManyRequestsError."""
+        """Count a large request body as additional requests."""
         if self._requests and size_bytes >= BODY_BYTES_PER_REQUEST:
             limiter = self._requests[principal.role]
             _require(limiter.take(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST))
 
     def auth_failure_delay_s(self, address: str) -> float:
-        """An address showed a credential that is worth nothing; how long the answer waits."""
+        """Count a failed authentication from an address, and return how long to delay the response."""
         return min(
             MAX_AUTH_FAILURE_DELAY_S,
             self._refusals.take(normalize_address(address), MAX_AUTH_FAILURE_DELAY_S),
         )
 
     def check_contract_signature(self, account: str, anonymous_address: str | None = None) -> None:
-        """Somebody sends a signature that only the chain can judge. Raises TooManyRequestsError."""
+        """Count an ERC-1271 signature check. Pass `anonymous_address` if the caller is unauthenticated."""
         _require(self._contract_signatures.take(account))
         if anonymous_address is not None:
             _require(self._signatures_per_address.take(anonymous_address))

@@ -1,1 +1,1 @@
-"""A request that is sent twice is done once."""
+"""Support for the `Idempotency-Key` header."""

@@ -1,9 +1,8 @@
-"""``Idempotency-Key``: a POST that is sent again with the same key is answered again, not done again.
+"""Replays the stored response when a POST is repeated with the same `Idempotency-Key`.
 
-The key belongs to the caller and the operation. Answers that the request itself decided are kept for a day;
-those that came of circumstances (no token, not in time, the hub is broken) free the key. An answer that says
-``Cache-Control: no-store`` holds a secret: it is given once. What a request began is finished (``waiting``),
-and its answer kept, also when the client was told before that it takes too long.
+Keys are scoped to the caller and operation. Successes and deterministic errors are stored for a day;
+transient errors release the key. A response with `Cache-Control: no-store` holds a secret, and its body is
+never stored. A request that timed out still finishes, and its response is stored.
 """
 
 import re
@@ -31,7 +30,15 @@ async def handle_idempotently(
     operation: str,
     handle: Callable[[Request], Awaitable[Response]],
 ) -> Response:
-    """What ``handle`` answers, or what it answered before to the same request with the same key."""
+    """Run a handler, or replay its earlier response to the same request and key.
+
+    Args:
+        request: The request; only a POST with an `Idempotency-Key` is treated specially.
+        service: Stores keys and responses.
+        owner: Identifies the caller's credential.
+        operation: The operation id.
+        handle: The route's handler.
+    """
     key = request.headers.get(KEY_HEADER)
     if request.method != "POST" or key is None:
         return await handle(request)
@@ -58,12 +65,12 @@ async def handle_idempotently(
 
 
 def mark_no_store(response: Response) -> None:
-    """A dependency of operations whose answer holds a secret: nobody keeps it."""
+    """FastAPI dependency for responses that contain a secret, and must be neither cached nor replayed."""
     response.headers["Cache-Control"] = _NO_STORE
 
 
 async def _respond(request: Request, handle: Callable[[Request], Awaitable[Response]]) -> Response:
-    """The answer, also where it is a refusal."""
+    """Run the handler, converting known errors into problem responses."""
     try:
         return await handle(request)
     except Exception as error:

@@ -1,4 +1,4 @@
-"""Keeps the answers of requests that carry an ``Idempotency-Key``, so that the same request is done once."""
+"""Storage for idempotency keys and their responses."""
 
 import secrets
 from dataclasses import dataclass
@@ -13,27 +13,36 @@ from orchestrator.web.access.audit_context import get_quota_account
 from orchestrator.web.idempotency.tables import IdempotencyRecord
 
 RETENTION_S = 24 * 3600
-"""How long an answer is given again."""
+"""How long a response can be replayed."""
 MAX_KEYS = 10_000
-"""What is kept of one caller at a time."""
+"""Maximum number of stored keys per account."""
 CLAIM_TIMEOUT_S = 120
-"""After this time a request that gave no answer is taken for dead, and its key may be used again."""
+"""After this time, a request without a response is presumed dead and its key can be reused."""
 
 
 @dataclass(frozen=True)
 class IdempotencyService:
-    """Claims, keeps and gives back; the claim of a process that died before its answer ends after a while."""
+    """Claims idempotency keys and stores responses. The claim of a crashed process expires."""
 
     database: Database
     clock: Clock
 
     def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> IdempotencyRecord:
-        """The request with the answer that it got before, or without one: claimed, to be answered now.
+        """Claim a key, or return the stored response if the request has already been handled.
+
+        Args:
+            owner: Identifies the caller's credential.
+            operation: The operation id.
+            key: Value of the `Idempotency-Key` header.
+            request: The request's path, query and body.
+
+        Returns:
+            The record, whose `status` is None if the caller must now handle the request.
 
         Raises:
-            UnprocessableError: the owner used the key of this operation for another request.
-            ConflictError: the same request is being answered, or was answered with a secret.
-            TooManyRequestsError: so many of the caller's are kept already.
+            UnprocessableError: The key was used for a different request.
+            ConflictError: The request is still running, or its response held a secret.
+            TooManyRequestsError: The account has too many stored keys.
         """
         now_unix_s = self.clock.now_unix_s()
         scope = sha256(f"{owner}\n{operation}\n{key}".encode()).hexdigest()
@@ -65,12 +74,12 @@ class IdempotencyService:
             )
         if known.status is None:
             raise ConflictError(
-                "the request with this Idempotency-Key is being answered; ask again soon",
+                "the request with this Idempotency-Key is still running; retry shortly",
                 code="request_still_running",
             )
         if known.body is None:
             raise ConflictError(
-                "this request was answered; the answer held a secret and cannot be repeated",
+                "this request has succeeded, but its response held a secret and cannot be replayed",
                 code="response_not_stored",
             )
         return known
@@ -78,7 +87,14 @@ class IdempotencyService:
     def finish(
         self, claimed: IdempotencyRecord, status: int, headers: dict[str, str], body: bytes | None
     ) -> None:
-        """Keep the answer; nothing happens when the claim was given to somebody else meanwhile."""
+        """Store a response, unless the claim has expired and been taken over.
+
+        Args:
+            claimed: The record that `begin` returned.
+            status: HTTP status.
+            headers: Headers to replay.
+            body: Body to replay, or None if it holds a secret.
+        """
         with self.database.write() as unit:
             known = unit.get(IdempotencyRecord, claimed.scope)
             if known is not None and known.claim == claimed.claim:
@@ -86,6 +102,6 @@ class IdempotencyService:
                 known.claimed_unix_s = self.clock.now_unix_s()
 
     def release(self, claimed: IdempotencyRecord) -> None:
-        """Forget a request that has no answer to keep, so that it can be sent again."""
+        """Release a claimed key without a response, so that the request can be retried."""
         with self.database.write() as unit:
             unit.execute(delete(IdempotencyRecord).filter_by(scope=claimed.scope, claim=claimed.claim))

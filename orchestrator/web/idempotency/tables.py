@@ -1,4 +1,4 @@
-"""The table of requests that carry an ``Idempotency-Key``."""
+"""Database table for idempotency keys."""
 
 from typing import Any
 
@@ -9,9 +9,10 @@ from orchestrator.database.base import Record
 
 
 class IdempotencyRecord(Record):
-    """One request: ``scope`` says whose key of which operation it is, ``fingerprint`` what was asked.
+    """One idempotent request. `scope` hashes caller, operation and key; `fingerprint` hashes the request.
 
-    Who knows its ``claim`` may answer it. ``status`` is None until then, ``body`` also if it held a secret.
+    Only the holder of `claim` may store the response. `status` is None until then, and `body` stays None if
+    the response held a secret.
     """
 
     __tablename__ = "idempotency_keys"
