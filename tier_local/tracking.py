@@ -1,7 +1,7 @@
 """Curves that people expect: a network's own figures in MLflow or TensorBoard, round by round.
 
 What goes there is what the network's reports say, so no figure of a single hospital. A tracker that is down
-or slow costs a round some seconds at most and never its result.
+or slow costs a round a minute at most and never its result.
 
 MLflow is spoken to by its REST API (2.0), four calls a report: its client takes seconds to import, and tells
 its makers that it is used.
@@ -22,6 +22,8 @@ from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
 
 _MOST_SECONDS = 10.0
+_TENSORBOARD_TIMEOUT_S = 60.0
+"""Includes importing tensorboardX, which imports torch: 3 s on an idle machine, far more on a busy one."""
 _REFUSED = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
 _TASK_TAG = "collegium.task"
 
@@ -37,6 +39,7 @@ def track(network: Network, spec: TaskSpec, round_number: int, report: TrainRepo
         return
     kind, _, place = network.tracking.partition(":")
     send = _to_mlflow if kind == "mlflow" else _to_tensorboard
+    timeout_s = _MOST_SECONDS if kind == "mlflow" else _TENSORBOARD_TIMEOUT_S
     figures = _figures(report)
 
     def work() -> None:
@@ -49,9 +52,9 @@ def track(network: Network, spec: TaskSpec, round_number: int, report: TrainRepo
     # A thread of its own, since neither a server's slow answer nor a hanging disk has another bound.
     thread = threading.Thread(target=work, name="tracking", daemon=True)
     thread.start()
-    thread.join(_MOST_SECONDS)
+    thread.join(timeout_s)
     if thread.is_alive():
-        _log.warning("the round's figures did not reach %s within %.0f s", kind, _MOST_SECONDS)
+        _log.warning("the round's figures did not reach %s within %.0f s", kind, timeout_s)
 
 
 def _figures(report: TrainReport | EvaluateReport) -> dict[str, float]:
