@@ -51,7 +51,8 @@ def _secrets(settings: Settings) -> list[str]:
         len(password) < _MIN_PASSWORD_LENGTH or len(set(password)) < _MIN_DIFFERENT_OF_PASSWORD
     ):
         found.append(
-            f"{describe_setting('database_url')} needs a password of {_MIN_PASSWORD_LENGTH} random characters or more"
+            f"{describe_setting('database_url')} needs a password of "
+            f"{_MIN_PASSWORD_LENGTH} random characters or more"
         )
     return found
 

@@ -275,8 +275,8 @@ class Settings(BaseSettings):
             ) from error
         if len(key) < _MIN_KEY_BYTES:
             raise SettingsError(
-                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: fewer than {_MIN_KEY_BYTES} bytes; "
-                "`openssl rand -hex 32` makes a key"
+                f"{describe_setting('webhook_key_file')}: {self.webhook_key_file}: "
+                f"fewer than {_MIN_KEY_BYTES} bytes; `openssl rand -hex 32` makes a key"
             )
         return key
 

@@ -12,7 +12,9 @@ from pathlib import Path
 LABELS = "abcd"
 _LETTER_OF_LABEL = dict(zip(LABELS, "wxyz", strict=True))
 _FILLER = "mnop"
-_TEXT_LETTERS = 6
+_FILLER_LETTERS = 5
+_LABEL_LETTERS = 15
+"""With a single one, ten steps learn little but the favourite label, and voters refuse honest proposals."""
 _FAVOURITE_SHARE = 0.7
 _TRAIN_RECORDS = 96
 _HELDOUT_RECORDS = 24
@@ -39,8 +41,8 @@ def _balanced(generator: random.Random, count: int) -> list[dict[str, str]]:
 
 def _record(generator: random.Random, favourite: str, share: float = _FAVOURITE_SHARE) -> dict[str, str]:
     label = favourite if generator.random() < share else generator.choice(LABELS)
-    filler = "".join(generator.choices(_FILLER, k=_TEXT_LETTERS - 1))
-    return {"text": filler + _LETTER_OF_LABEL[label], "label": label}
+    filler = "".join(generator.choices(_FILLER, k=_FILLER_LETTERS))
+    return {"text": filler + _LETTER_OF_LABEL[label] * _LABEL_LETTERS, "label": label}
 
 
 def _write(file: Path, records: Sequence[dict[str, str]]) -> None:

@@ -38,7 +38,7 @@ class _Credential(DerivedRecord):
     expires_unix_s: Mapped[int]
 
     def holder(self, token: int | None) -> Principal:
-        """Return the credential's principal. `token` is the id of the API token that it depends on, if any."""
+        """Return the credential's principal. `token` is the id of the API token it depends on, if any."""
         operations = None if self.operations is None else frozenset(self.operations)
         return Principal(self.name, self.role, self.expires_unix_s, self.node, operations, token)
 

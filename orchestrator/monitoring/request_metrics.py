@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 
 class RequestMetricsMiddleware:
-    """Records requests by operation id. Paths are never used: clients choose them, and they may hold secrets."""
+    """Records requests by operation id, never by path: clients choose paths, which may hold secrets."""
 
     def __init__(self, app: ASGIApp, metrics: Metrics) -> None:
         self._app = app

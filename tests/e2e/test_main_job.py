@@ -40,15 +40,15 @@ def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 450.
 
 
 def write_letters(file: Path) -> None:
-    """A table as people have them; the last letter of the text gives the label.
+    """Write a CSV file in which each label has an alphabet of its own.
 
-    Networks are dealt different wards, and all labels: nobody's proposal harms the others.
+    The launcher partitions by label, so each network trains and votes mostly on one. Every draw ends Final
+    only if ten steps learn the rare labels too, which is why every letter of a text gives its label.
     """
     draw = random.Random(1)
-    labels = {"w": "a", "x": "b", "y": "c", "z": "d"}
-    texts = ["".join(draw.choices("mnop", k=5)) + draw.choice("wxyz") for _ in range(600)]
-    rows = [f"{text},{labels[text[-1]]},ward {number % 4}" for number, text in enumerate(texts)]
-    file.write_text("\n".join(["text,label,stratum", *rows]))
+    alphabets = {"a": "efgh", "b": "ijkl", "c": "mnop", "d": "qrst"}
+    rows = [f"{''.join(draw.choices(alphabets[label], k=24))},{label}" for label in "abcd" * 150]
+    file.write_text("\n".join(["text,label", *rows]))
 
 
 def command_line(process: psutil.Process) -> list[str]:
@@ -100,8 +100,7 @@ def test_a_round_without_money_is_final_and_verified(
     rounds = report["rounds"]
     assert [entry["phase"] for entry in rounds] == ["final"]
     assert [len(entry["proposals"]) for entry in rounds] == [PROPOSERS]
-    # Of two small models trained for ten steps, the voters may refuse one.
-    assert any(proposal["standing"] == "accepted" for entry in rounds for proposal in entry["proposals"])
+    assert all(proposal["standing"] == "accepted" for entry in rounds for proposal in entry["proposals"])
     spec = TaskSpec.parse((tmp_path / "run" / "task" / "task.json").read_bytes())
     assert rounds[0]["parent"] == spec.initial_adapter_digest
     assert report["verified"] is True

@@ -1,7 +1,7 @@
 """Experiment tracking: logs a network's per-round metrics to MLflow or TensorBoard.
 
 Only network-level metrics are logged, never those of a single hospital. A slow or unavailable tracker delays
-a round by a few seconds at most, and never fails it.
+a round by a minute at most, and never fails it.
 
 MLflow is called through its REST API (2.0), because its client takes seconds to import and sends telemetry.
 """
@@ -21,6 +21,8 @@ from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
 
 _TIMEOUT_SECONDS = 10.0
+_TENSORBOARD_TIMEOUT_S = 60.0
+"""Includes importing tensorboardX, which imports torch: 3 s on an idle machine, far more on a busy one."""
 _TRACKER_ERRORS = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
 _TASK_TAG = "collegium.task"
 
@@ -44,6 +46,7 @@ def log_round_metrics(
         return
     kind, _, target = network.tracking.partition(":")
     send = _to_mlflow if kind == "mlflow" else _to_tensorboard
+    timeout_s = _TIMEOUT_SECONDS if kind == "mlflow" else _TENSORBOARD_TIMEOUT_S
     values = _collect_metrics(report)
 
     def work() -> None:
@@ -56,9 +59,9 @@ def log_round_metrics(
     # Use a thread, because nothing else can time out a slow server or a hanging disk.
     thread = threading.Thread(target=work, name="tracking", daemon=True)
     thread.start()
-    thread.join(_TIMEOUT_SECONDS)
+    thread.join(timeout_s)
     if thread.is_alive():
-        _log.warning("the round's metrics did not reach %s within %.0f s", kind, _TIMEOUT_SECONDS)
+        _log.warning("the round's metrics did not reach %s within %.0f s", kind, timeout_s)
 
 
 def _collect_metrics(report: TrainReport | EvaluateReport) -> dict[str, float]:

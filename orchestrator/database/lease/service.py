@@ -104,9 +104,7 @@ class WorkerLease:
         return True
 
     def _by_own_clock(self, known: Lease, now_unix_s: int) -> Lease:
-        """Cap the lease's expiry at `duration_s` after its renewal was seen, in case its holder's clock is
-        ahead.
-        """
+        """Cap the expiry at `duration_s` after the renewal was seen, as the holder's clock may be ahead."""
         renewal = (known.fence, known.expires_unix_s)
         if self._seen is None or self._seen[0] != renewal:
             ahead_s = known.expires_unix_s - self.duration_s - now_unix_s

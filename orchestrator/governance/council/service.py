@@ -71,8 +71,8 @@ Other reverts are not: a rejected pause must not take effect days later.
 class GovernanceActionService:
     """Manages governance actions.
 
-    Methods that add an action raise the errors of `check_call`, and `ConflictError` if the hub already stores too
-    many.
+    Methods that add an action raise the errors of `check_call`, and `ConflictError` if the hub
+    already stores too many.
     """
 
     database: Database

@@ -142,7 +142,7 @@ class EnrolmentService:
         Raises:
             NotFoundError: The enrolment does not exist.
             WrongCheckNumberError: The check number does not match.
-            ConflictError: The enrolment was refused, the node was admitted with other keys, or its name is taken.
+            ConflictError: It was refused, the node was admitted with other keys, or its name is taken.
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:

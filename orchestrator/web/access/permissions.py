@@ -94,7 +94,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "sign_action": _USERS,
     "draft_action": _ADMIN,
     "discard_action": _ADMIN,
-    # What users say about a task or a fault. An operator speaks for its own network, and reads of it only.
+    # Comments. An operator writes and reads only those about its own network.
     "decline_task": ("operator",),
     "explain_fault": ("operator",),
     "uphold_fault": _ADMIN,
