@@ -27,7 +27,7 @@ class EndpointUrl:
         # An @ after the host means a password with a slash in it, and part of it would be shown as the host.
         is_usable = url.scheme in ("http", "https") and url.raw_host and b"@" not in url.raw_path
         self.url = url if is_usable else None
-        self.host = url.netloc.decode() if is_usable else "a wrong address"
+        self.host = url.netloc.decode() if is_usable else "an invalid URL"
         login = base64.b64encode(f"{url.username}:{url.password}".encode()).decode() if url.userinfo else ""
         self.headers = {"Authorization": f"Basic {login}"} if login else {}
         parts = [

@@ -119,7 +119,7 @@ class Rpc:
 
     def request_int(self, method: str, *parameters: object) -> int:
         """Send one request and parse its result as a hex-encoded integer."""
-        return parse_quantity(self.request(method, *parameters), f"answer to {method}")
+        return parse_quantity(self.request(method, *parameters), f"result of {method}")
 
     def call(self, to: str, data: bytes, block: str = "latest", **call_fields: str) -> bytes:
         """Run ``eth_call`` and return the raw result.
@@ -134,7 +134,7 @@ class Rpc:
             ContractRevertError: The contract reverted.
         """
         result = self.request("eth_call", {"to": to, "data": "0x" + data.hex(), **call_fields}, block)
-        return parse_bytes(result, "answer to eth_call")
+        return parse_bytes(result, "result of eth_call")
 
     def batch(self, requests: Sequence[Request]) -> list[Any]:
         """Send requests in as few batches as possible and return the results in order. Raises if one reverts."""
@@ -175,7 +175,7 @@ class Rpc:
             if header is None:
                 raise ChainError(f"the RPC endpoint does not know block {number}")
             if parse_quantity(parse_object(header, "block").get("number"), "number of a block") != number:
-                raise ChainError(f"the RPC endpoint gave another block than {number}, which was asked for")
+                raise ChainError(f"the RPC endpoint returned a different block when asked for block {number}")
         return found
 
     def clock_ahead_s(self) -> float:
@@ -230,7 +230,7 @@ class Rpc:
             results = endpoint.send(requests, self._timeout_s)
         except ChainError as error:
             if len(self.endpoints.all) > 1 and not self.endpoints.has_failed(endpoint):
-                logger.warning("another RPC endpoint is asked first: %s", error)
+                logger.warning("failing over to another RPC endpoint: %s", error)
             self.endpoints.mark_failed(endpoint)
             raise
         for result in results:
@@ -248,8 +248,8 @@ class Rpc:
             raise RpcUnavailableError(str(result))
         if (found := parse_quantity(result, "chain id")) != self._chain_id:
             raise ChainError(
-                f"the RPC endpoint at {endpoint.host} is chain {found}, the deployment's is "
-                f"{self._chain_id}; name an endpoint of that chain"
+                f"the RPC endpoint at {endpoint.host} is chain {found}, but the deployment is on chain "
+                f"{self._chain_id}; use an endpoint of that chain"
             )
         self._confirmed.add(endpoint)
 

@@ -185,7 +185,7 @@ class Endpoint:
             if is_its_own and (reason := parse_revert_reason(method, error)) is not None:
                 results.append(ContractRevertError(reason or message))
             elif is_batch and _BATCH_LIMIT_MESSAGE.search(message):
-                raise RpcRejectedError(f"{self._label} refused a batch: {message}")
+                raise RpcRejectedError(f"{self._label} rejected a batch: {message}")
             elif _RATE_LIMIT_MESSAGE.search(message) or (
                 isinstance(error, dict) and error.get("code") == 429
             ):
@@ -193,11 +193,11 @@ class Endpoint:
                     break
                 raise self._back_off(response)
             elif not is_its_own:
-                raise RpcRejectedError(f"{self._label} refused a batch: {message}")
+                raise RpcRejectedError(f"{self._label} rejected a batch: {message}")
             else:
                 results.append(
                     RpcRejectedError(
-                        f"{self._label} refused {method}: {message}{_hint(response.status_code)}"
+                        f"{self._label} rejected {method}: {message}{_hint(response.status_code)}"
                     )
                 )
         return results
@@ -205,7 +205,7 @@ class Endpoint:
     def _post(self, payload: object, timeout_s: float) -> tuple[httpx.Response, bytearray]:
         if self._address.url is None:
             raise RpcUnavailableError(
-                "the RPC endpoint's address is wrong; write it as https://HOST/PATH, with @ as %40"
+                "the RPC endpoint's URL is invalid; write it as https://HOST/PATH, with @ as %40"
             )
         # httpx.Client is avoided because it logs full URLs, API key included.
         request = httpx.Request(
@@ -218,7 +218,7 @@ class Endpoint:
                     body += chunk
                     if len(body) > self._max_bytes:
                         raise RpcRejectedError(
-                            f"the answer of {self._label} has more than {self._max_bytes} bytes"
+                            f"the response of {self._label} has more than {self._max_bytes} bytes"
                         )
         except httpx.HTTPError as error:
             kind = RpcTimeoutError if isinstance(error, httpx.ReadTimeout) else RpcUnavailableError
@@ -228,21 +228,21 @@ class Endpoint:
             raise self._back_off(response)
         if response.is_redirect:
             raise RpcUnavailableError(
-                f"{self._label} answers with a redirect, which is not followed; name the last address"
+                f"{self._label} sent a redirect, which is not followed; configure the final URL"
             )
         if response.status_code in _UNAVAILABLE_STATUSES:
-            raise RpcUnavailableError(f"{self._label} is away or busy (HTTP {response.status_code})")
+            raise RpcUnavailableError(f"{self._label} is unavailable (HTTP {response.status_code})")
         return response, body
 
     def _invalid_response_error(self, method: str, status: int, is_batch: bool) -> ChainError:
         kind = RpcRejectedError if is_batch or status != httpx.codes.OK else RpcUnavailableError
         where = f"HTTP {status} of {self.host}"
-        return kind(f"the RPC endpoint gave no usable answer to {method} ({where}){_hint(status)}")
+        return kind(f"the RPC endpoint gave no usable response to {method} ({where}){_hint(status)}")
 
     def _error_message(self, error: object) -> str:
         message = error.get("message") if isinstance(error, dict) else error
         if not isinstance(message, str) or not message:
-            return "it gives no reason"
+            return "no reason given"
         return sanitize_excerpt(self._address.redact(message[:_MAX_MESSAGE_CHARACTERS]))
 
     def _back_off(self, response: httpx.Response) -> RpcRateLimitError:
@@ -265,7 +265,7 @@ class Endpoint:
         wait_s = max(self._quota_resets_s - time.monotonic(), 0.0)
         how_long = "" if math.isinf(wait_s) else f" for {math.ceil(wait_s)} s"
         return RpcRateLimitError(
-            f"the quota of {self._label} is used up{how_long}; wait, get a larger one, or name another",
+            f"the quota of {self._label} is exhausted{how_long}; wait, raise the quota, or use another endpoint",
             wait_s,
         )
 
@@ -280,8 +280,8 @@ def _without_pending(request: Request) -> Request:
 
 def _hint(status: int) -> str:
     if status in (401, 403):
-        return "; check the key in its address"
-    return "; check the path of its address" if status in (404, 405) else ""
+        return "; check the API key in its URL"
+    return "; check the path of its URL" if status in (404, 405) else ""
 
 
 def _parse_json(body: bytearray) -> object:

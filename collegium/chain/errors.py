@@ -38,7 +38,7 @@ class ContractRevertError(ChainError):
     """A contract call reverted. ``reason`` is the name of its custom error, if that is known."""
 
     def __init__(self, reason: str) -> None:
-        super().__init__(f"the contract refuses the call: {reason}")
+        super().__init__(f"the contract rejects the call: {reason}")
         self.reason = reason
 
 

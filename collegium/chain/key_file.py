@@ -57,5 +57,5 @@ def require_private(path: Path, status: os.stat_result) -> None:
         )
     if stat.S_IMODE(status.st_mode) & 0o077:
         raise UnsafeKeyFileError(
-            f"key file {path} can be read or changed by others; its mode must be 0600 (chmod 600)"
+            f"key file {path} is accessible to other users; its mode must be 0600 (chmod 600)"
         )

@@ -45,7 +45,7 @@ def iter_log_ranges(
             continue
         logs = [parse_object(log, "log") for log in parse_array(result, "logs")]
         if any(parse_quantity(log.get("blockNumber"), "block of a log") not in part for log in logs):
-            raise ChainError("the RPC endpoint gave a log of a block that was not asked for")
+            raise ChainError("the RPC endpoint returned a log from a block that was not requested")
         yield part, [log for log in logs if _emitter(log) in ours]
         blocks, in_a_row = blocks[len(part) :], in_a_row + 1
         if in_a_row % _WIDEN_AFTER_RANGES == 0:

@@ -38,7 +38,9 @@ class ProviderCheck:
 def check_provider(
     rpc_url: str, deployment: Deployment | None, *, for_hub: bool = False, timeout_s: float = TIMEOUT_S
 ) -> list[ProviderCheck]:
-    """Test an RPC endpoint and the local clock. Failures are returned, not raised, and never show the API key.
+    """Test an RPC endpoint and the local clock.
+
+    Failures are returned, not raised, and their messages never show the API key.
 
     Args:
         rpc_url: The endpoint's URL.
@@ -53,7 +55,7 @@ def check_provider(
             findings.append(ProviderCheck(name, *check()))
         except ChainError as error:
             is_fatal = isinstance(error, RpcUnavailableError) or not findings
-            remedy = "" if is_fatal else "; Collegium needs that: name another endpoint"
+            remedy = "" if is_fatal else "; Collegium requires this feature, so use another endpoint"
             findings.append(ProviderCheck(name, "failed", f"{error}{remedy}"))
         # The remaining checks would fail for the same reason.
         if findings[-1].status == "failed" and name in ("endpoint", "contracts"):
@@ -111,15 +113,15 @@ def _batches(rpc: Rpc) -> _Outcome:
     rpc.headers([rpc.request_int("eth_blockNumber")] * MAX_BATCH_REQUESTS)
     max_size = rpc.endpoints.all[0].max_batch_size.value
     if max_size == 1:
-        return "warning", "it takes no batches, so the hub catches up slowly; another endpoint may be faster"
-    return "ok", f"it takes {max_size} requests at once"
+        return "warning", "no batch requests, so the hub catches up slowly; another endpoint may be faster"
+    return "ok", f"batches of {max_size} requests are accepted"
 
 
 def _fees(rpc: Rpc) -> _Outcome:
     prices = fetch_gas_prices(rpc)
     if prices.base_fee_wei is None:
         return "ok", f"the chain has no base fee, and gas costs {prices.tip_wei} wei"
-    return "ok", f"the base fee is {prices.base_fee_wei} wei, and the usual tip {prices.tip_wei} wei"
+    return "ok", f"the base fee is {prices.base_fee_wei} wei, and the suggested tip {prices.tip_wei} wei"
 
 
 def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
@@ -132,10 +134,10 @@ def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
         rpc.call(deployment.lens, calldata("Lens", "taskOf", _NO_TASK))
     except ContractRevertError as refusal:
         if refusal.reason == "TaskUnknown":
-            return "ok", "the contracts answer, and say why they refuse a call"
+            return "ok", "the contracts respond, and revert reasons are reported"
     return (
         "warning",
-        "it does not say why a contract refuses a call; have its operator turn revert reasons on",
+        "the endpoint does not report revert reasons; ask its operator to enable them",
     )
 
 
@@ -147,25 +149,25 @@ def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
     if not logs:
         return (
             "failed",
-            f"it has no logs of the blocks from {deployment.block} on; name an endpoint that keeps old logs",
+            f"there are no logs from block {deployment.block} on; use an endpoint that keeps old logs",
         )
     headers = rpc.headers([parse_quantity(logs[0]["blockNumber"], "block of a log")])
     if for_hub and not fetch_block_logs(rpc, emitter_addresses(deployment), headers):
-        return "failed", "its blocks' bloom filters lack the contracts' logs; name another endpoint"
+        return "failed", "the blocks' bloom filters omit the contracts' logs; use another endpoint"
     if len(part) < min(len(blocks), _FEW_BLOCKS):
         return (
             "warning",
-            f"it gives logs of about {len(part)} blocks at once, which is slow; another may give more",
+            f"log queries are limited to about {len(part)} blocks, which is slow; consider another endpoint",
         )
-    return "ok", f"it gives logs of {len(part)} blocks at once"
+    return "ok", f"log queries over {len(part)} blocks are accepted"
 
 
 def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
     rpc.estimate_gas([{"to": deployment.tasks, "data": "0x" + calldata("Tasks", "taskCount").hex()}])
     rpc.call(deployment.tasks, calldata("Tasks", "taskCount"), "pending")
     if rpc.endpoints.all[0].supports_pending.value:
-        return "ok", "it answers for the pending block"
+        return "ok", "calls on the pending block are supported"
     return (
         "warning",
-        "it knows no pending block: phases end a block later, and the chain must make empty blocks",
+        "no pending block: phases end one block later, and the chain must produce empty blocks",
     )

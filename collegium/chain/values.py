@@ -60,7 +60,7 @@ def parsing_response() -> Iterator[None]:
         yield
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise ChainError(
-            f"the RPC endpoint gave no usable answer: {sanitize_excerpt(repr(error))}"
+            f"the RPC endpoint gave no usable response: {sanitize_excerpt(repr(error))}"
         ) from error
 
 

@@ -90,7 +90,9 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
             if format_digest(sha256.digest()) != digest or not was_begun:
                 sha256 = _append_rest(session, digest, written, sha256, max_bytes)
             if format_digest(sha256.digest()) != digest:
-                raise HubRejectedError(f"the hub gave other bytes than those of {digest}", code="wrong_bytes")
+                raise HubRejectedError(
+                    f"the data from the hub does not match the digest {digest}", code="wrong_bytes"
+                )
         except HubRejectedError as refusal:
             are_wrong = refusal.code in _DISCARD_PARTIAL_CODES
             if are_wrong or not written.tell():
@@ -116,7 +118,7 @@ def download_export(session: Session, path: str, file: BinaryIO) -> None:
     with session.stream("GET", path, headers={}) as response:
         for chunk in response.iter_bytes():
             if response.num_bytes_downloaded > MAX_BYTES:
-                raise HubRejectedError(f"the hub gave more than {MAX_BYTES} bytes", code="too_large")
+                raise HubRejectedError(f"the hub sent more than {MAX_BYTES} bytes", code="too_large")
             file.write(chunk)
 
 

@@ -65,7 +65,7 @@ class EventStream:
             except HubUnavailableError as error:
                 self._wait(error)
             else:
-                self._wait(HubUnavailableError("the hub ended the stream of events"))
+                self._wait(HubUnavailableError("the hub closed the event stream"))
 
     def _stream(self) -> Iterator[tuple[Event, ...]]:
         headers = {} if self.last_id is None else {"Last-Event-ID": str(self.last_id)}
@@ -95,7 +95,7 @@ class EventStream:
                 return ()
             event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
         except ValueError as error:
-            raise HubUnavailableError("the hub's stream of events cannot be read") from error
+            raise HubUnavailableError("the hub's event stream cannot be parsed") from error
         self.last_id = number
         return (event,)
 
@@ -124,6 +124,6 @@ def _lines(response: httpx.Response) -> Iterator[str]:
     for chunk in response.iter_bytes():
         *lines, rest = (rest + chunk).split(b"\n")
         if len(rest) > _MAX_LINE_BYTES:
-            raise HubUnavailableError("the hub's stream of events has a line without an end")
+            raise HubUnavailableError("the hub's event stream has a line that is too long")
         for line in lines:
             yield line.decode(errors="replace").removesuffix("\r")

@@ -150,7 +150,7 @@ def parse_response(model: type[Model], data: Any) -> Model:
         return model.model_validate(data)
     except ValidationError as error:
         raise HubUnavailableError(
-            f"the hub's answer cannot be read: {describe_validation_error(error)}"
+            f"the hub's response cannot be parsed: {describe_validation_error(error)}"
         ) from error
 
 
@@ -159,7 +159,9 @@ def _json(response: httpx.Response) -> Any:
         # The standard library's parser can crash the process on deeply nested input.
         return from_json(response.content)
     except ValueError as error:
-        raise HubUnavailableError(f"the hub's answer is no JSON: {sanitize_excerpt(str(error))}") from error
+        raise HubUnavailableError(
+            f"the hub's response is not JSON: {sanitize_excerpt(str(error))}"
+        ) from error
 
 
 def raise_for_status(response: httpx.Response) -> httpx.Response:
@@ -170,7 +172,7 @@ def raise_for_status(response: httpx.Response) -> httpx.Response:
         body = from_json(response.content)
         code, detail, correlation_id = body["code"], body["detail"], body.get("correlation_id")
     except (ValueError, KeyError, TypeError):
-        code, detail = "unexpected_answer", f"the hub answered {response.status_code}"
+        code, detail = "unexpected_response", f"the hub responded with HTTP {response.status_code}"
         correlation_id = None
     kind = (
         HubUnavailableError

@@ -46,16 +46,16 @@ def describe_certificate_error(server: str, error: ssl.SSLCertVerificationError)
     if error.verify_code in _UNKNOWN_CA:
         file = os.environ.get(CA_VARIABLE)
         remedy = (
-            f"add its certificate to {file} ({CA_VARIABLE})" if file else f"name its file in {CA_VARIABLE}"
+            f"add its certificate to {file} ({CA_VARIABLE})" if file else f"set its file in {CA_VARIABLE}"
         )
-        return f"{what} is by an authority that {machine} does not know; if you trust that one, {remedy}"
+        return f"{what} is signed by a CA that {machine} does not trust; if you trust it, {remedy}"
     if error.verify_code in _HOSTNAME_MISMATCH:
-        return f"{what} is for another name; use a name that it has, or have one made for this name"
+        return f"{what} is for another name; connect by a name that it lists, or have it reissued"
     if error.verify_code == _EXPIRED:
         return f"{what} has expired; have its operator renew it, or correct {clock}"
     if error.verify_code == _NOT_YET_VALID:
-        return f"{what} is not valid yet; correct the clock where it was made, or {clock}"
-    return f"{what} is refused on {machine} ({error.verify_message}); have its operator make a new one"
+        return f"{what} is not valid yet; correct the issuer's clock, or {clock}"
+    return f"{what} is rejected on {machine} ({error.verify_message}); have its operator reissue it"
 
 
 @cache
@@ -73,7 +73,7 @@ def _context(file: str) -> ssl.SSLContext:
     except OSError as error:
         reason = "it holds no certificate" if isinstance(error, ssl.SSLError) else error.strerror
         raise CaBundleError(
-            f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {reason}; name a PEM file that can be read"
+            f"{CA_VARIABLE} on {socket.gethostname()} names {file}: {reason}; use a readable PEM file"
         ) from error
     return context
 

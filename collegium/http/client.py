@@ -63,7 +63,7 @@ def require_uncompressed(response: httpx.Response) -> None:
         httpx.DecodingError: The response has a content encoding.
     """
     if response.headers.get("Content-Encoding", "").strip().lower() not in ("", "identity"):
-        raise httpx.DecodingError("it answered with compressed data, which was not asked for")
+        raise httpx.DecodingError("the response is compressed, although that was not requested")
 
 
 @dataclass(frozen=True)
@@ -133,7 +133,7 @@ class _Body(httpx.SyncByteStream):
 
 def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
     if url.scheme not in PORTS or not url.raw_host:
-        raise httpx.UnsupportedProtocol("the address must begin with http:// or https:// and a host")
+        raise httpx.UnsupportedProtocol("the URL must begin with http:// or https:// and a host")
     named = find_proxy(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
     try:
         proxy, proxy_label = (None, None) if named is None else _proxy(*named)
@@ -177,24 +177,26 @@ def _describe_error(route: _Route, error: Exception) -> str:
     if isinstance(cause, ssl.SSLCertVerificationError):
         return describe_certificate_error(server, cause)
     if isinstance(cause, ssl.SSLError) and isinstance(error, httpcore.ConnectError):
-        return f"there is no TLS connection to {server} ({cause.reason}); check that its port speaks https"
+        return f"the TLS handshake failed with {server} ({cause.reason}); check that its port speaks https"
     reason = sanitize_excerpt(getattr(cause, "strerror", None) or str(cause))
-    around = "or name the server's host in NO_PROXY"
+    around = "or add the server's host to NO_PROXY"
     if isinstance(error, httpcore.ProxyError):
         remedy = (
-            "write user and password into its address"
+            "add user and password to the proxy URL"
             if reason.startswith("407")
-            else "have it allowed there"
+            else "have the proxy allow it"
         )
         return f"{proxy} does not connect to {server} ({reason}); {remedy}, {around}"
     if isinstance(error, (httpcore.ConnectError, httpcore.ConnectTimeout, UnicodeError)):
         if proxy:
-            return f"{proxy} gives no connection to {server} ({reason}); correct that variable, {around}"
+            return f"{proxy} cannot connect to {server} ({reason}); correct that variable, {around}"
         machine = socket.gethostname()
-        return f"{machine} gets no connection to {server} ({reason}); check the address, and that the server runs"
+        return (
+            f"{machine} cannot connect to {server} ({reason}); check the URL, and that the server is running"
+        )
     through = f" through {proxy}" if proxy else ""
     if isinstance(error, httpcore.TimeoutException):
-        return f"the answer of {server}{through} timed out"
+        return f"the response of {server}{through} timed out"
     if isinstance(error, httpcore.LocalProtocolError):
-        return f"the request to {server} cannot be sent: a header, such as a token, has a wrong character"
-    return f"the answer of {server}{through} broke off, or is no HTTP"
+        return f"the request to {server} cannot be sent: a header, such as a token, has an invalid character"
+    return f"the response of {server}{through} was cut off, or is not HTTP"

@@ -38,7 +38,7 @@ def read_anchors(
     rpc = open_rpc(rpc_url, deployment)
     code = parse_bytes(rpc.request("eth_getCode", deployment.anchors, "latest"), "code")
     if "0x" + code.hex() != abi.load("Anchors").runtime.bytecode:
-        raise ChainError(f"what lies at {deployment.anchors} is not the Anchors contract")
+        raise ChainError(f"the code at {deployment.anchors} is not the Anchors contract")
     trusted: list[str] = [*map(to_checksum_address, senders)] or [_helper(rpc, deployment)]
     topics = [_ANCHORED, ["0x" + sender[2:].lower().rjust(64, "0") for sender in trusted]]
     blocks = range(deployment.block, rpc.request_int("eth_blockNumber") + 1)
@@ -57,7 +57,7 @@ def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
     ]
     data = parse_bytes(log.get("data"), "data of a log", length=96)
     if len(topics) != 3 or "0x" + topics[0].hex() != _ANCHORED or log.get("removed"):
-        raise ChainError("the endpoint gave a log that was not asked for")
+        raise ChainError("the endpoint returned a log that was not requested")
     try:
         root, first, last = decode(["bytes32", "uint64", "uint64"], data)
         (epoch,) = decode(["uint64"], topics[2])
@@ -65,6 +65,8 @@ def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
         raise ChainError(f"the endpoint gave an unusable log: {error}") from error
     sender = to_checksum_address(topics[1][12:])
     if sender not in trusted or not 0 < first <= last or last - first >= _MAX_EPOCH_ROWS:
-        raise ChainError("the endpoint gave a log that was not asked for, or that nobody can have written")
+        raise ChainError(
+            "the endpoint returned a log that was not requested, or that the contract cannot emit"
+        )
     block = parse_quantity(log.get("blockNumber"), "block of a log")
     return AnchoredEpoch(sender, epoch, "0x" + root.hex(), first, last, block)

@@ -85,7 +85,7 @@ class HttpSource:
         try:
             self._client = open_client(base_url, headers=headers, timeout_s=min(timeout_s, _READ_TIMEOUT_S))
         except (httpx.InvalidURL, ValueError, OSError) as error:
-            raise ArtifactSourceError(f"no artifacts can be read from there: {error}") from error
+            raise ArtifactSourceError(f"the artifact URL is unusable: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
         """Return an artifact or None; see ``ArtifactSource.read``."""
@@ -112,7 +112,7 @@ class HttpSource:
         except (httpx.HTTPError, httpx.InvalidURL, httpx.StreamError, OSError, ValueError) as error:
             if time.monotonic() >= give_up:
                 raise ArtifactSourceError(
-                    f"{what} did not come within {self._timeout_s:g} s; ask another store"
+                    f"{what} did not arrive within {self._timeout_s:g} s; use another store"
                 ) from error
             raise ArtifactSourceError(f"{what} cannot be read: {error}") from error
 

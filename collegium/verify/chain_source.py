@@ -69,12 +69,12 @@ class ChainSource:
         self._rpc = open_rpc(rpc_url, deployment)
         self.block = self._rpc.request_int("eth_blockNumber")
         if self.block - deployment.block > _MAX_BLOCKS:
-            raise ChainError(f"the endpoint states a height of {self.block}, which no chain has")
+            raise ChainError(f"the endpoint reports an implausible block height of {self.block}")
         if self.block < deployment.block:
             # Otherwise the contracts, which do not exist yet at that block, would be reported as wrong.
             raise ChainError(
-                f"the endpoint has block {self.block} at most, and the contracts are there from "
-                f"{deployment.block} on: it is still catching up"
+                f"the endpoint is at block {self.block}, but the contracts were deployed at block "
+                f"{deployment.block}; wait until it has caught up"
             )
         self._head = self._block(self.block)
 
@@ -116,7 +116,7 @@ class ChainSource:
         try:
             return {
                 call: decode_result(
-                    kind, call.contract, call.function, parse_bytes(result, f"answer of {call}")
+                    kind, call.contract, call.function, parse_bytes(result, f"result of {call}")
                 )
                 for (call, kind), result in zip(kinds.items(), results, strict=True)
             }
@@ -278,7 +278,7 @@ def _decoded(decoder: EventDecoder, log: Log, block: int) -> LoggedEvent | None:
     if log.get("removed"):
         raise ChainError("the endpoint gave a log that was removed")
     if len(topics) > _MAX_TOPICS or len(data) > _MAX_LOG_DATA_BYTES:
-        raise ChainError("the endpoint gave a log that is larger than any of the contracts'")
+        raise ChainError("the endpoint gave a log that is larger than any the contracts emit")
     try:
         event = decoder.decode(log["address"], topics, data)
     except InvalidLogError as error:
@@ -292,5 +292,5 @@ def _block(block: dict[str, Any], number: int) -> Block:
         raise ChainError(f"the endpoint gave no hash for block {number}")
     time_unix_s = parse_quantity(block.get("timestamp"), "time of a block")
     if time_unix_s > _LAST_UNIX_S:
-        raise ChainError(f"the endpoint states a time for block {number} that no chain has")
+        raise ChainError(f"the endpoint reports an implausible timestamp for block {number}")
     return Block(hash=block_hash, time_unix_s=time_unix_s)

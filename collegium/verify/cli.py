@@ -55,45 +55,46 @@ def verify(
         str | None,
         typer.Option(
             envvar="COLLEGIUM_ARTIFACT_FOLDER",
-            help="A folder of artifacts, or the address of an orchestrator that serves them.",
+            help="A folder of artifacts, or the URL of a hub that serves them.",
         ),
     ] = None,
     bundle: Annotated[
-        Path | None, typer.Option(help="An evidence bundle instead; its audit log is checked too.")
+        Path | None,
+        typer.Option(help="An evidence bundle to use instead of --artifacts; its audit log is checked too."),
     ] = None,
     anchored_by: Annotated[
         list[str] | None,
-        typer.Option(help="Who anchored the bundle's log; else the registry's helper. May be repeated."),
+        typer.Option(
+            help="An account that anchored the bundle's audit log (default: the relayer). Repeatable."
+        ),
     ] = None,
     signers: Annotated[
         Path | None,
-        typer.Option(
-            help="A file of keys that you know: 'council THRESHOLD MEMBER…', or lines of 'NODE KEY'."
-        ),
+        typer.Option(help="A file of keys to pin: 'council THRESHOLD MEMBER…', or lines of 'NODE KEY'."),
     ] = None,
-    token_file: Annotated[
-        Path | None, typer.Option(help="A file with the token that the hub asks for.")
-    ] = None,
+    token_file: Annotated[Path | None, typer.Option(help="A file with the API token for the hub.")] = None,
     timeout_s: TimeoutOption = 3600.0,
     as_json: JsonOption = False,
     facts: Annotated[bool, typer.Option("--facts", help="List every fact that agrees.")] = False,
     watch: Annotated[
-        bool, typer.Option("--watch", help="Stay up, and sign a verdict on each round.")
+        bool, typer.Option("--watch", help="Keep running, and sign a verdict on each round.")
     ] = False,
     folder: Annotated[Path | None, _watch_option(help="Where verdicts and metrics are written.")] = None,
     key_file: Annotated[Path | None, _watch_option(help="The key that signs verdicts.")] = None,
     webhook_url: Annotated[
         str | None, _watch_option(envvar="COLLEGIUM_VERIFY_WEBHOOK_URL", help="Where alerts are posted.")
     ] = None,
-    confirmations: Annotated[int, _watch_option(min=0, help="So many newest blocks are not read.")] = 12,
+    confirmations: Annotated[int, _watch_option(min=0, help="Ignore this many of the latest blocks.")] = 12,
     interval_s: Annotated[int, _watch_option(min=1, max=86_400, help="Seconds between checks.")] = 30,
-    stale_s: Annotated[int, _watch_option(min=1, help="So long without a block is an outage.")] = 3600,
+    stale_s: Annotated[
+        int, _watch_option(min=1, help="Report an outage after this many seconds without a block.")
+    ] = 3600,
     once: Annotated[bool, _watch_option("--once", help="Exit after one check.")] = False,
     exit_on_wrong: Annotated[bool, _watch_option("--exit-on-wrong", help="Exit at a wrong fact.")] = False,
 ) -> None:
-    """Say ok, or name the first fact that is wrong.
+    """Recompute a task from the chain and its artifacts, and report the first mismatch.
 
-    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok under a condition that is named, 4 timed out.
+    Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok under a stated condition, 4 timed out.
     """
     with NoVerdictOnError(as_json):
         if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
@@ -112,7 +113,7 @@ def verify(
                 verdict = verify_bundle(bundle, rpc_url, at, task, known, facts, anchored_by or ())
             _end_with(verdict, as_json)
         if source is None:
-            raise InvalidInputError("name --artifacts or --bundle")
+            raise InvalidInputError("pass --artifacts or --bundle")
         if not watch:
             with time_limit(timeout_s):
                 verdict = checks.verify_task(rpc_url, source, at, task, known, facts)

@@ -21,13 +21,15 @@ TaskOption = Annotated[int, typer.Option(min=1, help="The task's number on the c
 RpcUrlsOption = Annotated[
     list[str],
     typer.Option(
-        envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC address. Several have to say the same."
+        envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL. Repeat it to require that several agree."
     ),
 ]
 DeploymentOption = Annotated[
     Path, typer.Option(envvar="COLLEGIUM_DEPLOYMENT_FILE", help="The deployment file.")
 ]
-TimeoutOption = Annotated[float, typer.Option(min=1, max=1e6, help="How long a check may take, in seconds.")]
+TimeoutOption = Annotated[
+    float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
+]
 
 _MAX_FILE_BYTES = 1 << 20
 _ALARM_AGAIN_S = 5.0
@@ -66,7 +68,7 @@ def time_limit(seconds: float) -> Iterator[None]:
     """Raise ``VerificationTimeoutError`` in the main thread after ``seconds``, whatever it is doing."""
 
     def over(number: int, frame: FrameType | None) -> None:
-        raise VerificationTimeoutError(f"it took more than {seconds:g} s; --timeout-s allows more")
+        raise VerificationTimeoutError(f"it took more than {seconds:g} s; raise --timeout-s to allow more")
 
     before = signal.signal(signal.SIGALRM, over)
     # Repeat the alarm, because a library might swallow the first exception.
@@ -92,14 +94,12 @@ def read_small_text(path: Path) -> str:
     try:
         return read_small_file(path).decode()
     except UnicodeDecodeError as error:
-        raise InvalidInputError(f"{path} holds other bytes than text") from error
+        raise InvalidInputError(f"{path} is not a UTF-8 text file") from error
 
 
 def read_token(token_file: Path) -> str:
     """Read an API token from a file. Raises ``InvalidInputError`` or ``OSError``."""
     token = read_small_text(token_file).strip()
     if not token or not token.isascii() or not token.isprintable():
-        raise InvalidInputError(
-            f"{token_file} is no token: it is empty, has several lines or more than ASCII text"
-        )
+        raise InvalidInputError(f"{token_file} holds no token: expected a single line of ASCII text")
     return token

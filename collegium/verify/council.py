@@ -61,7 +61,7 @@ class CouncilChecks:
             call = decode_call(bytes.fromhex(event.call[2:]))
         except InvalidGovernanceActionError as error:
             raise build_mismatch(
-                "the call of an order", expected="valid", found=f"broken: {error}"
+                "the call of a governance action", expected="valid", found=f"broken: {error}"
             ) from error
         action = GovernanceAction(
             chain_id=deployment.chain_id,
@@ -71,7 +71,7 @@ class CouncilChecks:
             salt=event.salt,
             expiry_unix_s=event.expiry_unix_s,
         )
-        name = f"the order {type(call).__name__}"
+        name = f"the governance action {type(call).__name__}"
         compare.assert_equal(f"the digest of {name}", expected=action.digest, found=event.digest)
         compare.require(f"{name} is executed only once", event.digest not in self._executed)
         compare.require(f"{name} is current", now <= event.expiry_unix_s <= now + MAX_VALIDITY_S)

@@ -84,7 +84,7 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
         values = [reported[call] for call in reported if call.contract == name] + without_getter.get(name, [])
         if name in _TAKE_SIGNATURES:
             values += _domain_values(Domain(deployment.chain_id, addresses[name]))
-        fact = f"the values that {name}'s constructor fixed"
+        fact = f"the immutables of {name}"
         compare.assert_equal(fact, expected=_texts(values), found=_texts(words), suspect=Suspect.DEPLOYMENT)
 
 

@@ -53,7 +53,7 @@ class CrossCheckedChain:
                 if time.time() - next_unix_s > _MAX_LAG_S:
                     raise ChainError(
                         f"{last} has no block after {self.block}, and {host} has had one for more than "
-                        f"{_MAX_LAG_S // 60} minutes: ask another endpoint than {last}, "
+                        f"{_MAX_LAG_S // 60} minutes: replace the endpoint {last}, "
                         "or correct this machine's clock if it is ahead"
                     )
         if confirmations:

@@ -50,7 +50,7 @@ class Bundle:
             self.deployment = Deployment.model_validate_json(self._small(evidence.DEPLOYMENT))
         except ValidationError as error:
             raise InvalidInputError(
-                f"the bundle's index or deployment is none: {describe_validation_error(error)}"
+                f"the bundle's index or deployment is invalid: {describe_validation_error(error)}"
             ) from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
@@ -107,19 +107,19 @@ def verify_bundle(
     with _SizeLimitedReader(io.FileIO(path)) as file:
         bundle = Bundle(file)
         if bundle.deployment != deployment:
-            raise InvalidInputError("the bundle is of another deployment than your deployment file")
+            raise InvalidInputError("the bundle belongs to another deployment than your deployment file")
         if bundle.index.task != task:
-            raise InvalidInputError(f"the bundle is of task {bundle.index.task}, not of task {task}")
+            raise InvalidInputError(f"the bundle is for task {bundle.index.task}, not for task {task}")
         verdict = checks.verify_task(rpc_urls, bundle, deployment, task, signers, list_facts)
         closed, wrong = bundle.index.rounds_closed, verdict.wrong
         if wrong is not None and not (wrong.found == MISSING and (wrong.round or 0) > closed):
             return verdict
         if wrong is not None or len(verdict.checkpoints) > closed:
-            raise VerificationError("the task has gone on since the bundle was made: fetch a new one")
-        if (found := len(verdict.checkpoints)) < closed:
             raise VerificationError(
-                f"the bundle knows of {closed} closed rounds, and the endpoint shows {found}"
+                "the bundle is outdated: more rounds have closed since; download a new one"
             )
+        if (found := len(verdict.checkpoints)) < closed:
+            raise VerificationError(f"the bundle has {closed} closed rounds, but the endpoint shows {found}")
         # Use the anchors of all endpoints, so that a single one cannot hide an anchor.
         epochs = [*dict.fromkeys(e for url in rpc_urls for e in read_anchors(url, deployment, anchored_by))]
         try:
@@ -173,14 +173,16 @@ def _check_entries(entries: Sequence[zipfile.ZipInfo], file_bytes: int) -> None:
     for entry in entries:
         name = entry.orig_filename
         if name not in _FILES and not evidence.ARTIFACT.fullmatch(name):
-            raise InvalidInputError(f"the bundle holds {sanitize_excerpt(name)!r}, which belongs in none")
+            raise InvalidInputError(
+                f"the bundle holds {sanitize_excerpt(name)!r}, which is not an expected file"
+            )
         # With duplicate names, another zip tool might show the entry that was not verified.
         if name in names:
             raise InvalidInputError(f"the bundle holds {name} twice")
         is_plain = entry.compress_type == zipfile.ZIP_STORED and entry.compress_size == entry.file_size
         if not is_plain or entry.flag_bits & _ENCRYPTED:
             raise InvalidInputError(
-                f"the bundle's {name} is compressed or encrypted; take the file as the hub gave it"
+                f"the bundle's {name} is compressed or encrypted; use the unmodified file from the hub"
             )
         names.add(name)
     if sum(entry.file_size for entry in entries) > file_bytes:
@@ -197,7 +199,7 @@ def _translate_zip_errors() -> Iterator[None]:
         raise
     except _DAMAGED as error:
         raise InvalidInputError(
-            f"the bundle is damaged, or no zip: {sanitize_excerpt(str(error))}"
+            f"the bundle is damaged, or not a zip file: {sanitize_excerpt(str(error))}"
         ) from error
 
 

@@ -81,13 +81,17 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         print_line(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
     for note in verdict.notes:
         print_line(console, f"not checked: {note}", "yellow")
-    print_line(console, f"signed: {verdict.actions} orders, {verdict.signatures} messages", "default")
+    print_line(
+        console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages", "default"
+    )
     if log := verdict.audit_log:
         print_line(
-            console, "bundle: artifacts and audit log only; the chain is your endpoint's word", "default"
+            console, "bundle: artifacts and audit log only; chain data comes from your endpoint", "default"
         )
-        print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them as anchored", "default")
-    pinned = " and ".join(verdict.pinned) or "nothing, so all keys are the endpoint's word (see --signers)"
+        print_line(
+            console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors", "default"
+        )
+    pinned = " and ".join(verdict.pinned) or "nothing, so all keys come from the endpoint (see --signers)"
     print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
     agree = f"{verdict.facts_compared} facts agree{unchecked}"

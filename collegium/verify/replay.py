@@ -125,7 +125,7 @@ class Replay:
             case _ if isinstance(event, Booking):
                 self._require_treasury().apply(event)
             case _:
-                fact = f"the order or step that causes the event {type(event).__name__}"
+                fact = f"the governance action or step that causes the event {type(event).__name__}"
                 number = getattr(event, "round", None)
                 raise build_mismatch(fact, expected="just before it", found=None, round_number=number)
 
@@ -161,7 +161,7 @@ class Replay:
             self._treasury = TreasuryChecks(self._task, facts, log, self._registry, compare)
         elif terms.has_money:
             compare.note_unchecked(
-                f"whom the gate {terms.gate} keeps out, and its money: it is not the deployment's treasury"
+                f"the gate {terms.gate}, its admissions and payments: it is not the deployment's treasury"
             )
 
     def _read_spec(self, terms: Terms) -> ArtifactChecks:
@@ -184,7 +184,9 @@ class Replay:
 
     def _require_task(self) -> TaskChecks:
         if self._task is None:
-            raise build_mismatch("the order that creates the task", expected="in the events", found=None)
+            raise build_mismatch(
+                "the governance action that creates the task", expected="in the events", found=None
+            )
         return self._task
 
     def _require_treasury(self) -> TreasuryChecks:

@@ -66,7 +66,7 @@ _MESSAGES: dict[type[SignedEvent], tuple[_Message, ContractName]] = {
     Attested: (Attestation, "Rounds"),
 }
 """For each event, the signed message behind it and the contract that accepts the message."""
-_WALLET = "a contract wallet, which only the chain can ask"
+_WALLET = "a contract wallet, which only the chain can verify"
 
 
 class SignatureChecks:

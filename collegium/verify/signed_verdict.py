@@ -68,11 +68,11 @@ class SignedVerdict(Checkpoint):
             text, _, signature = data.decode("ascii", errors="replace").removesuffix("\n").rpartition("\n")
             verdict = cls.model_validate(dict(line.partition(": ")[::2] for line in text.split("\n")[1:]))
             if text != verdict.text or not signature.isalnum() or len(data) == _MAX_BYTES:
-                raise InvalidInputError(f"{path} is no verdict: it is not written as one")
+                raise InvalidInputError(f"{path} is not a verdict: it is not in the canonical format")
             if recover_signer(personal_digest(text), signature) != verdict.validator:
                 raise InvalidInputError(f"{path} is not signed by the validator that it names")
         except ValidationError as error:
-            raise InvalidInputError(f"{path} is no verdict: {describe_validation_error(error)}") from error
+            raise InvalidInputError(f"{path} is not a verdict: {describe_validation_error(error)}") from error
         except (OSError, InvalidMessageError) as error:
-            raise InvalidInputError(f"{path} is no verdict: {error}") from error
+            raise InvalidInputError(f"{path} is not a verdict: {error}") from error
         return verdict

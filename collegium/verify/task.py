@@ -94,7 +94,7 @@ class TaskChecks:
         self.view = replace(view, approved=settlement.sort_addresses(approved))
 
     def request(self, is_eligible: Callable[[str], bool]) -> None:
-        """Open the next round. ``is_eligible`` returns whether the task's gate contract lets a node take part."""
+        """Open the next round. ``is_eligible`` says whether the task's gate admits a node."""
         view, terms, log = self.view, self.view.terms, self._log
         number, now = view.rounds_requested + 1, log.now_unix_s
         is_barred = self.open_round or view.is_paused or view.is_over or now < terms.not_before_unix_s
@@ -147,9 +147,7 @@ class TaskChecks:
 
     def expire(self) -> None:
         """End a task that has been idle for too long."""
-        self._compare.require(
-            "a task that expires has stood still", self._is_idle() and not self.view.is_over
-        )
+        self._compare.require("a task that expires was idle", self._is_idle() and not self.view.is_over)
         self._abort()
         if not self.view.is_over:
             self._end()
@@ -158,7 +156,7 @@ class TaskChecks:
 
     def apply_action(self, call: Pause | Unpause | Cancel) -> None:
         """Pause, unpause or cancel the task."""
-        self._compare.require("a task that takes an order is not over", not self.view.is_over)
+        self._compare.require("the task of a governance action is not over", not self.view.is_over)
         match call:
             case Pause():
                 self._set_paused(True)

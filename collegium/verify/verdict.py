@@ -38,13 +38,13 @@ class Suspect(StrEnum):
 
 
 _ADVICE = {
-    Suspect.ENDPOINT: "the RPC endpoint, no partner: its events do not fit the rest. Ask another endpoint.",
-    Suspect.STORE: "the artifact store, no partner. Ask another store.",
+    Suspect.ENDPOINT: "the RPC endpoint, not a member: its data is inconsistent. Try another endpoint.",
+    Suspect.STORE: "the artifact store, not a member. Try another store.",
     Suspect.DEPLOYMENT: "the deployment file, or the RPC endpoint. Ask the council for its file.",
     Suspect.SIGNERS: "the RPC endpoint, or your signers file. Ask the council or the node, not the hub.",
     Suspect.NODE: "the nodes that signed it. Ask them.",
-    Suspect.STORE_OR_NODE: "the artifact store, or the nodes that signed it. Ask another store first.",
-    Suspect.HUB: "the hub, or whoever handed the bundle on. Fetch it again, and ask another endpoint.",
+    Suspect.STORE_OR_NODE: "the artifact store, or the nodes that signed it. Try another store first.",
+    Suspect.HUB: "the hub, or whoever passed the bundle on. Download it again, and try another endpoint.",
 }
 
 

@@ -35,21 +35,21 @@ def verdicts(
     task: TaskOption,
     rpc_url: RpcUrlsOption,
     deployment: DeploymentOption,
-    folder: Annotated[Path, typer.Option(help="The verdicts that you have collected.")],
+    folder: Annotated[Path, typer.Option(help="The folder with the signed verdict files.")],
     validator: Annotated[
-        list[str], typer.Option(help="The account of a validator that you trust; repeat it.")
+        list[str], typer.Option(help="The address of a validator that you trust. Repeatable.")
     ],
     at_least: Annotated[
-        int | None, typer.Option(min=1, help="How many must say ok; without it, all.")
+        int | None, typer.Option(min=1, help="How many validators must confirm the round (default: all).")
     ] = None,
     round_number: Annotated[
-        int | None, typer.Option("--round", min=1, help="Without it, the last closed round.")
+        int | None, typer.Option("--round", min=1, help="The round to check (default: the last closed one).")
     ] = None,
     timeout_s: TimeoutOption = 3600.0,
 ) -> None:
-    """Say whether enough validators have signed that a round is ok.
+    """Check whether enough trusted validators have signed that a round is correct.
 
-    Exit code: 0 enough, 1 one of them objects, 2 too few or no answer, 4 timed out.
+    Exit code: 0 enough, 1 one of them objects, 2 too few or an error, 4 timed out.
     """
     with NoVerdictOnError(as_json=False), time_limit(timeout_s):
         if not all(map(is_address, validator)):
@@ -112,13 +112,13 @@ def _iter_trusted_verdicts(
         try:
             verdict = SignedVerdict.read(file)
             if verdict.validator not in trusted:
-                raise InvalidInputError(f"{file} is by {verdict.validator}, which is no --validator")
+                raise InvalidInputError(f"{file} is by {verdict.validator}, which is not a --validator")
             if not verdict.is_about(at, task):
                 raise InvalidInputError(f"{file} is about another chain, contract or task")
             if wants_last and verdict.round > max(closed):
                 raise ChainError(
                     f"{verdict.validator} signed round {verdict.round}, and the endpoint shows none after "
-                    f"round {max(closed)}: ask another endpoint, or name the --round"
+                    f"round {max(closed)}: try another endpoint, or pass --round"
                 )
             if verdict.round not in closed:
                 raise InvalidInputError(f"{file} is about round {verdict.round}, a later one")

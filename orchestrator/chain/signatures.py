@@ -82,9 +82,7 @@ class SignatureService:
         self.throttle.check_contract_signature(account, anonymous_address=None if is_known else address)
         slots = self._slots if is_known else self._unauthenticated_slots
         if not slots.acquire(blocking=False):
-            raise UnavailableError(
-                "too many signatures of contracts are being checked; try again in a moment"
-            )
+            raise UnavailableError("too many wallet signatures are being checked; try again in a moment")
         try:
             has_signed = self.contracts.have_signed(claim)
             if has_signed and not is_known:

@@ -13,9 +13,9 @@ _NOTICED = {
     r"CouncilChanged\..*": "the founding council",
     "CouncilChanged dropped": "the event that founds the council",
     "CouncilChanged doubled|HelperNamed dropped": "the event that names the first helper",
-    "ActionExecuted.(signers|signatures).*": "the valid signatures of the order Admit",
-    r"ActionExecuted\..*": "the digest of the order Admit",
-    "ActionExecuted dropped": "the order or step that causes the event NodeAdmitted",
+    "ActionExecuted.(signers|signatures).*": "the valid signatures of the governance action Admit",
+    r"ActionExecuted\..*": "the digest of the governance action Admit",
+    "ActionExecuted dropped": "the governance action or step that causes the event NodeAdmitted",
     f"({_MESSAGE}|Approved|Revoked|SignerRotated).node": "the admission",
     f"Approved{_HIDDEN}|Deposited.node": "whether a deposit is for a node that approves",
     f"Revoked{_HIDDEN}": "whether collateral that is withdrawn is free",
@@ -54,7 +54,7 @@ _NOTICED = {
     "Refunded(.funder| doubled)": "the event Refunded.amount",
     "TestToken.balanceOf.*": "whether the treasury holds what it owes",
     "(ActionExecuted|Drawn|Tallied|Settled|RoundBooked|TaskPauseChanged) doubled": "the next event",
-    ".* doubled": r"the order or step that causes the event \w+",
+    ".* doubled": r"the governance action or step that causes the event \w+",
     f".*{_HIDDEN}": "the next event",
 }
 HARMLESS = {"HelperNamed.helper", "ActionExecuted.signers longer", "ActionExecuted.signatures longer"}

@@ -136,9 +136,7 @@ def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World)
     with running_provider(played.anvil.rpc_url, Habits(requests_a_second=0, retry_after="3600")) as provider:
         rpc, began_s = Rpc(provider.url, timeout_s=600, retry_timeout_s=600), time.monotonic()
         for _ in range(2):
-            with pytest.raises(
-                RpcRateLimitError, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s; wait, get a larger"
-            ):
+            with pytest.raises(RpcRateLimitError, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s"):
                 rpc.head()
         assert provider.exchanges == 1
         assert Rpc(EndpointPool([provider.url, played.anvil.rpc_url]), timeout_s=7_200).head()
@@ -168,7 +166,7 @@ def test_a_key_in_the_address_is_never_shown(
 def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
     with (
         running_provider(played.anvil.rpc_url, Habits(wants_key=True)) as provider,
-        pytest.raises(RpcRejectedError, match="check the key in its address"),
+        pytest.raises(RpcRejectedError, match="API key"),
     ):
         Rpc(provider.url.replace(KEY, "another")).head()
 

@@ -295,7 +295,7 @@ def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None
 @pytest.mark.parametrize(
     ("kind", "later_s", "fact"),
     [
-        (ActionExecuted, DAY_S + 1, "whether the order Admit is current"),
+        (ActionExecuted, DAY_S + 1, "whether the governance action Admit is current"),
         (Drawn, PHASE_S + 1, "the event PhaseChanged.deadline_unix_s"),
         (Attested, PHASE_S, "whether the round waits for the attestation"),
         (RoundVoided, APPEAL_S, "whether the round may be voided"),

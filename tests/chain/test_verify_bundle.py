@@ -110,7 +110,7 @@ def rewritten(files: Files) -> Files:
 def test_a_bundle_is_checked_without_the_hub(scene: Scene) -> None:
     code, said = scene.verify(scene.bundle)
     assert code == 0, said
-    assert "audit log: 8 rows, 6 of them as anchored" in said
+    assert "audit log: 8 rows, 6 of them" in said
     assert "not checked: 2 rows of the audit log" in said
     assert "facts agree, 1 could not be checked" in said
     assert "pinned: council" in said
@@ -141,12 +141,12 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
         (lambda files: cut(files, 7, 8), 1, "it ends with row 7, and the bundle's index says 8"),
         (lambda files: cut(files, 0, 0), 1, "rows 1 to 3 are missing"),
         (lambda files: cut(files, 4, 4), 3, "ok ONLY IF rows 5 to 6 are newer than the bundle"),
-        (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "has gone on"),
+        (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "outdated"),
         (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "the endpoint shows 1"),
         (lambda files: with_json(files, evidence.INDEX, task=2), 2, "is of task 2"),
         (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=GIVER), 2, "another deployment"),
-        (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment is none"),
-        (lambda files: files | {"artifacts/../../x": b""}, 2, "belongs in none"),
+        (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment"),
+        (lambda files: files | {"artifacts/../../x": b""}, 2, "not an expected file"),
         (lambda files: {evidence.README: b""}, 2, "lacks index.json"),
     ],
 )
@@ -164,8 +164,8 @@ def test_a_hostile_zip_is_refused(scene: Scene, monkeypatch: pytest.MonkeyPatch)
         (zipped(scene.files, compression=zipfile.ZIP_DEFLATED), "is compressed"),
         (zipped(scene.files, (evidence.AUDIT_LOG, b"")), "audit.jsonl twice"),
         (plain[:sizes] + (1 << 30).to_bytes(4, "little") * 2 + plain[sizes + 8 :], "claim more bytes"),
-        (scene.bundle[:-30], "damaged, or no zip"),
-        (b"", "damaged, or no zip"),
+        (scene.bundle[:-30], "damaged"),
+        (b"", "damaged"),
     ):
         code, said = scene.verify(data)
         assert (code, words in said) == (2, True), said
@@ -182,4 +182,4 @@ def test_a_bundle_from_before_a_round_accuses_nobody(scene: Scene) -> None:
     with scene.stage.anvil.undone():
         scene.stage.play(1, scene.stage.open_round(1), Acts())
         code, said = scene.verify(scene.bundle)
-    assert (code, "the task has gone on since the bundle was made" in said) == (2, True), said
+    assert (code, "outdated" in said) == (2, True), said

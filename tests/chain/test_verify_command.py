@@ -67,7 +67,7 @@ def test_it_says_ok(story: Story, command: Callable[..., Any]) -> None:
     assert datetime.fromisoformat(f"{sealed}+00:00").timestamp() == int(block["timestamp"], 16)
     model = story.stage.view(story.task, story.last).aggregate_digest
     assert f"{story.last}  {model[2:]}" in result.stdout
-    assert "pinned: nothing, so all keys are the endpoint's word (see --signers)" in result.stdout
+    assert "pinned: nothing" in result.stdout
     rows = result.stdout.splitlines()
     assert max(map(len, rows)) <= 80
     assert ["round", "phase", "accepted", "votes", "faults", "points"] in [row.split() for row in rows]
@@ -109,7 +109,7 @@ def test_it_names_the_wrong_fact(story: Story, command: Callable[..., Any]) -> N
     assert (words.exit_code, result.exit_code) == (1, 1)
     assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in words.stdout
     assert "agrees: round 1: the event Drawn.seed is 0x" in words.stdout
-    assert "suspect the artifact store, no partner" in words.stdout
+    assert "suspect the artifact store" in words.stdout
     envelope = json.loads(result.stdout)
     assert envelope["ok"] is False
     assert envelope["data"]["wrong"]["node"] == proposal.node

@@ -70,7 +70,10 @@ def test_no_act_of_the_council_counts_without_an_order(stage: Stage) -> None:
         stage.send_past_the_council(call)
         wrong = verify(stage, 1, signers=None).wrong
         assert wrong is not None
-        assert (wrong.fact, wrong.suspect) == (f"the order or step that causes the event {event}", "endpoint")
+        assert (wrong.fact, wrong.suspect) == (
+            f"the governance action or step that causes the event {event}",
+            "endpoint",
+        )
         stage.rpc("evm_revert", snapshot)
         stage.execute_action(call)
     assert verify(stage, 1).wrong is None
@@ -180,7 +183,7 @@ def test_an_old_admission_does_not_bring_a_dismissed_node_back(stage: Stage) -> 
     stage.execute_action(governance_actions.Dismiss(node=stage.nodes[0]))
     facts = facts_of(stage, 1)
     wrong = wrong_in(stage, again(facts, lies.place_of(facts, ActionExecuted)))
-    assert wrong.fact == "whether the order Admit is executed only once"
+    assert wrong.fact == "whether the governance action Admit is executed only once"
 
 
 def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> None:
@@ -193,7 +196,7 @@ def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> No
         signatures = tuple(sign(bytes.fromhex(action.digest[2:]), key) for key in keys)
         forged = replace(action, signers=tuple(map(derive_address, keys)), signatures=signatures)
         wrong = wrong_in(story.stage, lies.with_events(facts, place, forged))
-        assert (wrong.fact, wrong.found) == ("the valid signatures of the order NameHelper", "1")
+        assert (wrong.fact, wrong.found) == ("the valid signatures of the governance action NameHelper", "1")
 
 
 def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
@@ -208,7 +211,7 @@ def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 2)
     owner = f"wallet {GIVER} {derive_address(stage.key_of[node])}"
     for text, more, fact in (
-        (COUNCIL_LINE, owner, "the valid signatures of the order Pause"),
+        (COUNCIL_LINE, owner, "the valid signatures of the governance action Pause"),
         (known(stage), f"{node} {GIVER}\n{owner}", "the signature of the revocation"),
     ):
         wrong = verify(stage, 1, signers=parse_signers(text)).wrong
@@ -241,7 +244,7 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
         with tampering_proxy(anvil.rpc_url, alter) as url:
             wrong = verify(forged, task, url).wrong
         assert wrong is not None
-        assert wrong.fact == "the valid signatures of the order Admit"
+        assert wrong.fact == "the valid signatures of the governance action Admit"
 
     # It hands over to the real members, which takes no signature of theirs.
     for member in ours:

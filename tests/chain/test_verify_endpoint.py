@@ -362,7 +362,7 @@ def test_stated_counts_are_not_followed(story: Story) -> None:
     def many_blocks(request: dict[str, Any], result: Any) -> Any:
         return hex(1 << 62) if request["method"] == "eth_blockNumber" else result
 
-    with pytest.raises(ChainError, match="which no chain has"):
+    with pytest.raises(ChainError, match="implausible"):
         lied_to(story, many_blocks)
 
     task_of = "0x" + keccak(text="taskOf(uint64)")[:4].hex()

@@ -146,7 +146,7 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
         assert fetched[8:] == fetched[:1]
         assert (metric("rounds"), metric("outage")) == (2, 0)
         watcher.check(NOW + 10 * REVERIFY_INTERVAL_S)
-        assert "stands still" in str(watcher.status.outage)
+        assert "stalled" in str(watcher.status.outage)
     last = signed()[1]
     assert (last.result, last.block, last.block_hash) == ("ok", int(closing["number"], 16), closing["hash"])
     assert last.model_digest == stage.view(TASK, 2).aggregate_digest
@@ -367,8 +367,8 @@ def test_bad_input_is_refused(stage: Stage) -> None:
         (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
         (f"{WATCH} --task 2", "the folder of another task"),
         (f"{WATCH} --key-file nothing", "key file nothing"),
-        (f"{WATCH} --key-file zero.key", "no private key"),
-        (f"{WATCH} --webhook-url secret", "no http(s) address"),
+        (f"{WATCH} --key-file zero.key", "invalid private key"),
+        (f"{WATCH} --webhook-url secret", "http(s) URL"),
         (WATCH.replace("--signers signers.txt", ""), "--watch needs"),
         (SOURCES, "--once needs --watch"),
     ):

@@ -36,7 +36,7 @@ def open_folder(path: Path, deployment: Deployment, task: int, private_key: str)
     try:
         validator = derive_address(private_key)
     except ValueError:
-        raise InvalidInputError("the key file holds a number that is no private key") from None
+        raise InvalidInputError("the key file holds an invalid private key") from None
     for name in ("verdicts", "withdrawn"):
         (path / name).mkdir(parents=True, exist_ok=True)
     with (path / "lock").open("w") as lock:
@@ -66,7 +66,7 @@ class WatchFolder:
             ) from error
         for name in ("chain", "contract", "task", "validator"):
             if any(getattr(each, name) != getattr(new, name) for each in (self.status, *self.verdicts)):
-                raise InvalidInputError(f"{path} is the folder of another {name}: take a new one")
+                raise InvalidInputError(f"{path} belongs to another {name}; use a new folder")
 
     def save_status(self) -> None:
         """Write ``status.json`` and ``metrics.prom``."""
@@ -89,7 +89,7 @@ class WatchFolder:
         """Raise ``InvalidInputError`` if the folder of withdrawn verdicts is full."""
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
-            raise InvalidInputError(f"{withdrawn} is full: ask another endpoint, and move these files away")
+            raise InvalidInputError(f"{withdrawn} is full; use another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:
         """Move a verdict whose block was reorganised out of the chain to the withdrawn ones."""

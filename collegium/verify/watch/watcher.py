@@ -84,11 +84,11 @@ class Watcher:
                 if wrong is None and (doubted := self._doubted(verdict)):
                     outage = (
                         f"round {doubted[0]} is right only if {verdict.condition}: it is signed when most "
-                        "voters have gone on from it, or when a second --rpc-url says the same"
+                        "voters have built on it, or when a second --rpc-url confirms it"
                     )
             if (age_s := now_unix_s - status.block_time_unix_s) > self._config.stale_s:
                 outage = (
-                    f"the newest confirmed block is {age_s} s old: the chain or the endpoint stands still, "
+                    f"the newest confirmed block is {age_s} s old: the chain or the endpoint has stalled, "
                     "or this machine's clock is ahead"
                 )
         except MismatchError as found:
@@ -169,7 +169,7 @@ class Watcher:
             folder.require_room()
             self.status.reorganisations += 1
             rounds = ", ".join(map(str, sorted(each.round for each in gone)))
-            text = f"the endpoint shows another history; withdrawn are the verdicts on round {rounds}"
+            text = f"the endpoint shows another history; withdrew the verdicts on round {rounds}"
             self._log(self.status.alert("reorganisation", text).text)
             # Save the alert first: after the files have moved, a restart could not detect the reorganisation.
             folder.save_status()

@@ -23,7 +23,7 @@ class Webhook:
         except httpx.InvalidURL:
             self._url = httpx.URL()
         if self._url.scheme not in ("http", "https") or not self._url.raw_host:
-            raise InvalidInputError("--webhook-url is no http(s) address")
+            raise InvalidInputError("--webhook-url is not an http(s) URL")
 
     def send(self, status: Status) -> str | None:
         """Send and dequeue the pending alerts in order. Return the reason for a failure, or None."""

@@ -125,9 +125,9 @@ def test_a_private_authority_through_a_proxy(
     with serving(files=files) as port, serving(Proxy) as proxy:
         url = f"https://{NAME}:{port}"
         monkeypatch.setenv("https_proxy", f"127.0.0.1:{proxy}")
-        assert "write user and password into its address" in sentence(ask, url)
+        assert "user and password" in sentence(ask, url)
         monkeypatch.setenv("https_proxy", f"http://me:password@127.0.0.1:{proxy}")
-        assert re.search(f"of {NAME}:{port} is by an authority .* in {CA_VARIABLE}", sentence(ask, url))
+        assert re.search(f"of {NAME}:{port} .*CA.* in {CA_VARIABLE}", sentence(ask, url))
         monkeypatch.setenv(CA_VARIABLE, str(files[0]))
         assert ask(url)
         assert "is for another name" in sentence(ask, f"https://other.example:{port}")

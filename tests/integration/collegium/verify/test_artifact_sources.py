@@ -148,7 +148,7 @@ def test_a_source_that_drips_is_given_up() -> None:
 
     with running(Handler) as url:
         source = HttpSource(url, timeout_s=0.3)
-        with pytest.raises(ArtifactSourceError, match=r"did not come within 0\.3 s") as failure:
+        with pytest.raises(ArtifactSourceError, match=r"within 0\.3 s") as failure:
             source.read(DIGEST, max_bytes=1 << 40)
     assert DIGEST in str(failure.value)
     assert url.removeprefix("http://") in str(failure.value)

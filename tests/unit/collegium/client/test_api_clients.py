@@ -226,7 +226,7 @@ def test_a_refusal_keeps_its_code() -> None:
     for body in (b"", b"<html>", b"[]", b'{"code": 1}'):
         with pytest.raises(HubUnavailableError) as outage:
             client(httpx.Response(502, content=body)).task(1)
-        assert outage.value.code == "unexpected_answer"
+        assert outage.value.code == "unexpected_response"
 
 
 def test_an_answer_that_is_none() -> None:
