@@ -202,7 +202,7 @@ def _generate_labels(models: ModelComparison, data: ChoicesData, records: Sequen
     max_tokens = max(map(len, models.encoder.label_token_ids))
     conversations = [record.messages for record in records]
     return _generate_samples(
-        models, data, conversations, [data.samples[record.stratum] for record in records], max_tokens
+        models, data, conversations, [data.completions[record.stratum] for record in records], max_tokens
     )
 
 

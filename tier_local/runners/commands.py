@@ -243,7 +243,7 @@ def run_job(request: JobRequest) -> JobResult:
         JobFailedError: The job ended without a result.
         SiteRefusalError: A site's policy forbids the job.
     """
-    # On the disk: this process itself may have said that it does without torch.
+    # Look for torch without importing it.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
         raise InvalidInputError(
             f"the {request.network.environment} environment runs the sites on this machine: install "
@@ -256,10 +256,10 @@ def run_job(request: JobRequest) -> JobResult:
     run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
     outcome, adapter = run_by[request.network.environment](request)
     names = {site.name for site in request.network.sites}
-    if news := tuple(each for each in outcome.heartbeats if each.name in names):
+    if heartbeats := tuple(each for each in outcome.heartbeats if each.name in names):
         # Only the node's status uses this file, so a write error must not fail the job.
         with suppress(OSError):
-            atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(news))
+            atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(heartbeats))
     if outcome.exit_code is ExitCode.BAD_INPUT:
         raise InvalidInputError(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:

@@ -68,9 +68,9 @@ def _check_connected(network: Network, connected: Sequence[str], *, is_needed: b
 def _check_dry_run(
     network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
 ) -> Iterator[Check]:
-    asked = tuple(site for site in network.sites if site.name in connected)
+    sites = tuple(site for site in network.sites if site.name in connected)
     now_unix_s = time.time()
-    objections = run_job(
+    failures = run_job(
         JobRequest(
             kind="train",
             spec=spec.canonical_bytes(),
@@ -78,7 +78,7 @@ def _check_dry_run(
             round_number=1,
             adapters={},
             network=network.model_copy(
-                update={"sites": asked, "min_sites": None, "reply_timeout_seconds": None}
+                update={"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
             ),
             out_folder=out_folder,
             asked_unix_s=now_unix_s,
@@ -88,19 +88,19 @@ def _check_dry_run(
             is_dry_run=True,
         )
     ).outcome.dry_run_failures
-    unable = {each.site for each in objections if each.rule not in _TRANSIENT_RULES}
+    unable = {each.site for each in failures if each.rule not in _TRANSIENT_RULES}
     are_enough = len(connected) - len(unable) >= network.required_sites
     for site in connected:
-        own = [each for each in objections if each.site == site]
+        own = [each for each in failures if each.site == site]
         if not own:
             yield ok(site, "ready to train and vote: policy, base model and number of records fit the task")
         else:
-            yield (failed if site in unable and not are_enough else note)(site, _format_objections(own))
+            yield (failed if site in unable and not are_enough else note)(site, _format_failures(own))
 
 
-def _format_objections(objections: Sequence[DryRunFailure]) -> str:
+def _format_failures(failures: Sequence[DryRunFailure]) -> str:
     works: dict[str, list[str]] = {}
-    for each in objections:
+    for each in failures:
         works.setdefault(each.message, []).append(JOB_KIND_LABELS[each.kind])
     summary = "; ".join(f"{' and '.join(work)}: {message}" for message, work in works.items())
-    return f"{summary}; run `collegium hospital doctor` at {objections[0].site} for details"
+    return f"{summary}; run `collegium hospital doctor` at {failures[0].site} for details"

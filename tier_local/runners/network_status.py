@@ -21,13 +21,13 @@ def get_network_status(network: Network) -> NetworkStatus:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
     expiries = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
-    ailments: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
+    problems: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(OSError, JobFailedError):
         # A server that was not restarted after a renewal still presents its old certificate.
         expiries.append(fetch_server_validity(kit)[1])
         connected = list_connected_sites(kit)
-        ailments = {name: None if name in connected else "not_connected" for name in names}
+        problems = {name: None if name in connected else "not_connected" for name in names}
     return NetworkStatus(
-        sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in ailments.items()),
+        sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in problems.items()),
         certificate_expires_unix_s=int(min(expiries).timestamp()),
     )

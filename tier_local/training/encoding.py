@@ -341,25 +341,25 @@ class Encoder:
         completed = self._render([*self._prompt_messages(data, _PROBE), _message("assistant", _PROBE)])
         # Some templates put a space before the completion, which changes the label's first token.
         space = " " if completed.startswith(f"{prompt_text} {_PROBE}") else ""
-        answers = []
+        labels = []
         for label in (space + label for label in data.completions):
             full = self._tokenize(prompt_text + label)[0].tolist()
             if full[: len(before)] == before:
-                answers.append(tuple(full[len(before) :]))
+                labels.append(tuple(full[len(before) :]))
             else:
                 # The tokenizer merges across the boundary, but the model has already seen the prompt.
-                answers.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
-        if len(set(answers)) != len(answers) or () in answers:
+                labels.append(tuple(self._tokenizer.encode(label, add_special_tokens=False)))
+        if len(set(labels)) != len(labels) or () in labels:
             raise InvalidInputError("two labels have the same tokens in the base model's tokenizer")
-        if any(other[: len(one)] == one for one, other in pairwise(sorted(answers))):
+        if any(other[: len(one)] == one for one, other in pairwise(sorted(labels))):
             # Without an end token, "urgent" would always be at least as likely as "urgent surgery".
             if self.end_of_turn_token_id is None:
                 raise InvalidInputError(
                     "one label is a prefix of another, and the base model has no end-of-turn token to "
                     "separate them"
                 )
-            answers = [(*label, self.end_of_turn_token_id) for label in answers]
-        return tuple(answers)
+            labels = [(*label, self.end_of_turn_token_id) for label in labels]
+        return tuple(labels)
 
     def _escape_control_tokens(self, message: Message) -> dict[str, str]:
         content = self._control.sub(
