@@ -170,7 +170,7 @@ def start(config: ConfigOption = None) -> None:
 
 @app.command()
 def approve(
-    digest: Annotated[str | None, typer.Argument()] = None,
+    digest: Annotated[str | None, typer.Argument(help="SHA-256 digest of the task spec.")] = None,
     task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
     config: ConfigOption = None,
@@ -221,7 +221,7 @@ def approve(
 
 @app.command()
 def revoke(
-    digest: Annotated[str, typer.Argument()],
+    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:

@@ -22,7 +22,7 @@ ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="ROLE=NAME",
-        help="Map a field to a column: prompt=Question, completion=Reply, stratum=Ward, options=a,b,c,d.",
+        help="Assign a column by name: prompt=Question, completion=Reply, stratum=Ward, options=a,b,c,d.",
     ),
 ]
 

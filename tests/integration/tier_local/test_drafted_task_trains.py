@@ -31,7 +31,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             [
                 *(
                     "models",
-                    "task_template",
+                    "add-template",
                     "folder:llama",
                     "--rank",
                     "2",
