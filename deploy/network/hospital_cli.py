@@ -271,7 +271,7 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 
 @app.command("fetch-model")
 def fetch_model(
-    at: Annotated[
+    path: Annotated[
         Path | None,
         typer.Option(
             "--path",
@@ -299,7 +299,7 @@ def fetch_model(
                 ExitCode.REFUSED,
             )
         typer.echo(f"fetching {spec.base_model.source} …", err=True)
-        folder = fetch_base_model(hospital, spec.base_model, at)
+        folder = fetch_base_model(hospital, spec.base_model, path)
     print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
 
 
