@@ -137,7 +137,7 @@ class Rpc:
         return parse_bytes(result, "result of eth_call")
 
     def batch(self, requests: Sequence[Request]) -> list[Any]:
-        """Send requests in as few batches as possible and return the results in order. Raises if one reverts."""
+        """Send requests in batches and return the results in order. Raises if one reverts."""
         return [_result(result) for result in self._send_all(requests)]
 
     def estimate_gas(self, calls: Iterable[dict[str, Any]]) -> list[int | ContractRevertError]:

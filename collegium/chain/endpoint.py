@@ -265,7 +265,7 @@ class Endpoint:
         wait_s = max(self._quota_resets_s - time.monotonic(), 0.0)
         how_long = "" if math.isinf(wait_s) else f" for {math.ceil(wait_s)} s"
         return RpcRateLimitError(
-            f"the quota of {self._label} is exhausted{how_long}; wait, raise the quota, or use another endpoint",
+            f"the quota of {self._label} is exhausted{how_long}; wait, raise it, or use another endpoint",
             wait_s,
         )
 

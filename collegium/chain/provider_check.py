@@ -95,7 +95,7 @@ def _endpoint(rpc: Rpc) -> _Outcome:
 def _clock(rpc: Rpc) -> _Outcome:
     ahead_s = rpc.clock_ahead_s()
     if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
-        return "ok", f"no difference of more than {CLOCK_SKEW_WARNING_S} s to the chain's clock is seen"
+        return "ok", f"the clock is within {CLOCK_SKEW_WARNING_S} s of the chain's time"
     return "failed" if abs(ahead_s) > MAX_CLOCK_SKEW_S else "warning", describe_clock_skew(
         "the chain", ahead_s
     )
@@ -128,7 +128,7 @@ def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
     if rpc.request("eth_getCode", deployment.lens, "latest") == "0x":
         return (
             "failed",
-            f"there is no contract at {deployment.lens}; check the deployment file, or let the endpoint catch up",
+            f"there is no contract at {deployment.lens}; check the deployment file, or let the RPC sync",
         )
     try:
         rpc.call(deployment.lens, calldata("Lens", "taskOf", _NO_TASK))

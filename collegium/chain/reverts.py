@@ -45,7 +45,7 @@ def parse_revert_reason(method: str, error: object) -> str | None:
 
 
 def lookup_error_name(selector: str) -> str:
-    """Return a custom error's name, the selector itself if unknown, or an empty string for the zero selector."""
+    """Return a custom error's name; the selector if it is unknown; "" for the zero selector."""
     return "" if int(selector, 16) == 0 else _error_names().get(selector, selector)
 
 

@@ -60,7 +60,7 @@ class Client(Session):
         return parse_response(CouncilResponse, self.get("/v1/council"))
 
     def actions(self, status: str | None = None) -> Iterator[GovernanceActionResponse]:
-        """List governance actions, newest first, optionally only those with a ``status`` such as "waiting"."""
+        """List governance actions, newest first, optionally filtered by a ``status`` such as "waiting"."""
         return self._list(GovernanceActionResponse, "/v1/governance-actions", status=status)
 
     def action(self, digest: str) -> GovernanceActionResponse:
@@ -214,7 +214,7 @@ class Client(Session):
         return self.send("GET", f"/v1/models/{digest}/card").text
 
     def upload(self, digest: str, file: Path) -> None:
-        """Upload a file as the artifact with this SHA-256 digest. Large uploads resume after interruptions."""
+        """Upload a file as the artifact with this SHA-256 digest. Large uploads are resumable."""
         artifacts.upload(self, digest, file)
 
     def upload_bytes(self, digest: str, data: bytes) -> None:

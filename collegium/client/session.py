@@ -165,7 +165,7 @@ def _json(response: httpx.Response) -> Any:
 
 
 def raise_for_status(response: httpx.Response) -> httpx.Response:
-    """Return a successful response unchanged, or raise the ``HubError`` that its problem document describes."""
+    """Return a successful response, or raise the ``HubError`` that its problem document describes."""
     if response.is_success:
         return response
     try:

@@ -51,7 +51,7 @@ def open_client(
 
 
 def uncompressed_chunks(response: httpx.Response) -> Iterator[bytes]:
-    """Yield the body of an untrusted response in chunks. Raises ``httpx.DecodingError`` if it is compressed."""
+    """Yield an untrusted response's body in chunks. Raises ``httpx.DecodingError`` if compressed."""
     require_uncompressed(response)
     yield from response.iter_raw()
 

@@ -46,7 +46,7 @@ def build_no_proxy_env(*more_hosts: str) -> dict[str, str]:
 
 
 def _is_direct(host: str, no_proxy: str) -> bool:
-    """Return whether a host is local or in a CIDR range of ``NO_PROXY``. The standard library checks neither."""
+    """Return whether a host is local or in a CIDR range of ``NO_PROXY``; urllib checks neither."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:

@@ -221,7 +221,7 @@ class ChainSource:
     # Seeds
 
     def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
-        """Probe the chain only if the events do not fit its blocks. If they fit, everything can be checked."""
+        """Probe the chain only if the events do not fit its blocks. Otherwise all can be checked."""
         numbers_fit = all(
             each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
         )

@@ -1,4 +1,4 @@
-"""Replays the council from its founding, and checks each governance action against the members at the time."""
+"""Replays the council's membership, and checks each governance action against the members at the time."""
 
 from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
@@ -55,7 +55,7 @@ class CouncilChecks:
         self._helper = named.helper
 
     def check_action(self, event: ActionExecuted) -> GovernanceCall | None:
-        """Check an executed governance action and return its call, or None if it targets another deployment."""
+        """Check a governance action and return its call, or None if it targets another deployment."""
         deployment, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
         try:
             call = decode_call(bytes.fromhex(event.call[2:]))

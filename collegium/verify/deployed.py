@@ -138,7 +138,7 @@ def _texts(values: Iterable[bytes | str | int]) -> tuple[str, ...]:
 
 
 def _domain_values(domain: Domain) -> Iterator[bytes | str | int]:
-    """Yield the immutables of OpenZeppelin's EIP712: the domain's fields, hashed and as text, and separator."""
+    """Yield the immutables of OpenZeppelin's EIP712: the domain's fields, their hashes, the separator."""
     yield from (domain.chain_id, domain.verifying_contract, domain.separator)
     for text in (str(value).encode() for kind, _, value in domain.members if kind == "string"):
         yield from (keccak(text), text.ljust(_WORD_BYTES - 1, b"\0") + bytes([len(text)]))

@@ -34,7 +34,7 @@ class EventLog:
         return self._facts.blocks[self.block].time_unix_s
 
     def next_step(self) -> Event | None:
-        """Move to the next event's block and return that event. At the end, move to the block that was read."""
+        """Move to the next event's block and return the event. At the end, move to the verified block."""
         self.block = self._events[0].block if self._events else self._facts.block
         return self.peek()
 
@@ -48,7 +48,7 @@ class EventLog:
         return self._events.popleft()
 
     def expect(self, event: Event) -> None:
-        """Consume the next event. Raises ``MismatchError`` unless it equals ``event`` and is in this block."""
+        """Consume the next event, and raise ``MismatchError`` unless it is ``event``, in this block."""
         found, name, number = self.peek(), type(event).__name__, getattr(event, "round", None)
         if type(found) is not type(event):
             shown = found and type(found).__name__

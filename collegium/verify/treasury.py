@@ -101,7 +101,7 @@ class TreasuryChecks:
         self._log.expect(Waived(self._number, call.round, call.node, amount))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the results that the treasury's views must report. Other tasks' events are taken as given."""
+        """Return what the treasury's views must report. Other tasks' events are taken as given."""
         task = self._number
         events = (logged.event for logged in self._facts.events)
         return {

@@ -145,7 +145,7 @@ class Verdict(_Part):
 
     @property
     def condition(self) -> str:
-        """The assumptions that the unconfirmed rounds and the audit log depend on; empty if there are none."""
+        """The assumptions that the unconfirmed rounds and the audit log depend on, if any."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
         return " and ".join([*of_rounds, *self.audit_conditions])

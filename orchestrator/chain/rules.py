@@ -23,7 +23,7 @@ class SignatureClaim:
 
 
 class UnprovenSignatureError(BadSignatureError):
-    """The account's key did not make the signature, but the account may be a wallet that accepts ``claim``."""
+    """The account's key did not sign, but the account may be a wallet that accepts ``claim``."""
 
     def __init__(self, message: str, claim: SignatureClaim) -> None:
         super().__init__(message)

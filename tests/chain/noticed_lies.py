@@ -30,7 +30,7 @@ _NOTICED = {
     "PayeeChanged dropped": "the event Claimed.payee",
     f"{_GROUP}.*": "the signature of the (group consent|payee change|owner change)",
     "TaskCreated.task": "the event TaskCreated.task",
-    "TaskEnded doubled": "whether a task that expires has stood still",
+    "TaskEnded doubled": "whether a task that expires was idle",
     f"RoundRequested{_HIDDEN}": "the request",
     "RoundRequested doubled": "whether the task may open a round",
     f"{_MESSAGE}{_HIDDEN}|PhaseChanged doubled": r"the nodes whose \w+ is missing when the phase ends early",

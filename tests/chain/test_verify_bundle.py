@@ -143,7 +143,7 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
         (lambda files: cut(files, 4, 4), 3, "ok ONLY IF rows 5 to 6 are newer than the bundle"),
         (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "outdated"),
         (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "the endpoint shows 1"),
-        (lambda files: with_json(files, evidence.INDEX, task=2), 2, "is of task 2"),
+        (lambda files: with_json(files, evidence.INDEX, task=2), 2, "task 2"),
         (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=GIVER), 2, "another deployment"),
         (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment"),
         (lambda files: files | {"artifacts/../../x": b""}, 2, "not an expected file"),

@@ -139,7 +139,7 @@ def test_a_value_that_the_constructor_fixed_is_named(story: Story) -> None:
 
             wrong = lied_to(story, code_changed(address, everywhere)).wrong
             assert wrong is not None
-            assert wrong.fact == f"the values that {contract}'s constructor fixed"
+            assert wrong.fact == f"the immutables of {contract}"
             if len(offsets_bytes) > 1:
                 wrong = lied_to(story, code_changed(address, flip(offsets_bytes[1]))).wrong
                 assert wrong is not None

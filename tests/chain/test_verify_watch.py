@@ -365,7 +365,7 @@ def test_bad_input_is_refused(stage: Stage) -> None:
     atomic_write(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
     for arguments, words in (
         (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
-        (f"{WATCH} --task 2", "the folder of another task"),
+        (f"{WATCH} --task 2", "another task"),
         (f"{WATCH} --key-file nothing", "key file nothing"),
         (f"{WATCH} --key-file zero.key", "invalid private key"),
         (f"{WATCH} --webhook-url secret", "http(s) URL"),

@@ -124,7 +124,7 @@ class Watcher:
         return verdict
 
     def _to_sign(self, verdict: Verdict) -> list[SignedVerdict]:
-        """Return verdicts for the verified closed rounds, and for the round in which nodes signed an error."""
+        """Return verdicts for the verified closed rounds, and for one that nodes signed wrongly."""
         agreed, doubted = range(1, len(verdict.rounds) + 1), self._doubted(verdict)
         closed_rounds = [
             SignedVerdict(

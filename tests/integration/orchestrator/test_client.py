@@ -159,7 +159,7 @@ def test_a_download_is_whole_or_not_there(
 def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path: Path) -> None:
     digest = rig.put(DATA[3:])
     rig.artifacts._path(digest).write_bytes(b"altered on the disk")
-    with pytest.raises(HubRejectedError, match="other bytes"):
+    with pytest.raises(HubRejectedError, match="does not match"):
         api.download(digest, tmp_path / "file")
     assert list(tmp_path.iterdir()) == []
 

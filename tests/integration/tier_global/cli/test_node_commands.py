@@ -182,7 +182,7 @@ def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
         code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
-    assert "other bytes" in said
+    assert "does not match" in said
     assert node not in world.lens.functions.taskOf(task).call().approved
 
 
@@ -278,7 +278,7 @@ def test_the_adapter_that_the_chain_names_comes_home(
     assert sha256_digest((out / "task.json").read_bytes()) == facts.terms.spec_digest
     assert sha256_digest((out / "adapter.safetensors").read_bytes()) == facts.parent_digest
     world.artifact_path(facts.parent_digest).write_bytes(b"another adapter")
-    assert "other bytes" in run.invoke(app, fetch).stderr
+    assert "does not match" in run.invoke(app, fetch).stderr
 
 
 def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -77,7 +77,7 @@ def test_an_artifact_is_checked() -> None:
     hub = Server(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
 
     assert hub.spec_bytes(sha256_digest(DATA)) == DATA
-    with pytest.raises(HubRejectedError, match="other bytes"):
+    with pytest.raises(HubRejectedError, match="does not match"):
         hub.spec_bytes(sha256_digest(DATA))
 
 
@@ -95,7 +95,7 @@ def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
     endless = (bytes(1 << 10) for _ in count())
     headers = {"Content-Encoding": "gzip"} if status == 200 else {}
     hub = Server(*(httpx.Response(status, headers=headers, content=endless) for _ in range(3))).hub()
-    with pytest.raises(HubError, match=r"compressed|answered 404"):
+    with pytest.raises(HubError, match=r"compressed|404"):
         hub.spec_bytes(DIGEST)
 
 
