@@ -143,7 +143,7 @@ test-hostile: setup ## a running copy under attack by a stranger, a thief, a net
 
 .PHONY: test-compatibility
 test-compatibility: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
-	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_outgoing_http.py tests/compatibility $(PYTEST_ARGS)
+	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_client.py tests/compatibility $(PYTEST_ARGS)
 
 .PHONY: test-fast
 test-fast: setup ## unit and property tests only
