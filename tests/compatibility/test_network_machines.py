@@ -255,7 +255,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     at_site.start("hospital", "start")
     until(lambda: is_let_in(terminal, carried / "node"), PATIENCE_S, "the hospital")
     until(lambda: "SuperNode ID" in (tmp_path / "node.log").read_text(), PATIENCE_S, "the SuperLink")
-    assert "runs already" in at_node.says("node", "start", exit_code=2)
+    assert "already running" in at_node.says("node", "start", exit_code=2)
 
     random_llama.write(tmp_path / "random-llama")
     resolve_source(str(tmp_path / "random-llama"), tmp_path / "models")

@@ -1,4 +1,4 @@
-"""A whole round in one process: real coordinator, nodes and records; chain, hub, Flower and training simulated.
+"""A round in one process, with a real coordinator and nodes; chain, hub, Flower and training are simulated.
 
 The simulated chain tallies and settles by ``contracts.protocol.settlement``.
 

@@ -41,6 +41,7 @@ class JournalFile:
         self._path = path
 
     def write(self, entry: JournalEntry) -> None:
+        """Append the entry to the file as one JSON line."""
         line = json.dumps(asdict(entry)) + "\n"
         try:
             with self._path.open("a", encoding="utf-8") as file:

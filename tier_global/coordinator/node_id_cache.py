@@ -32,6 +32,7 @@ class FileNodeIdCache:
         self._path = path
 
     def read(self) -> dict[int, str]:
+        """Return the cached node address for each connection."""
         try:
             return {
                 int(connection): str(node) for connection, node in json.loads(self._path.read_bytes()).items()
@@ -43,6 +44,7 @@ class FileNodeIdCache:
             return {}
 
     def write(self, nodes_by_connection: Mapping[int, str]) -> None:
+        """Atomically replace the cache file with this mapping."""
         try:
             atomic_write(self._path, json.dumps(nodes_by_connection).encode(), is_private=True)
         except OSError as error:

@@ -83,6 +83,7 @@ class ReplyFetcher:
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
     def collect(self, request_ids: Collection[str]) -> dict[str, ReplyOrError]:
+        """Download what is available and return the finished replies, or their errors, by request ID."""
         done: dict[str, ReplyOrError] = {}
         waiting = set(request_ids) - self._partial.keys()
         try:
@@ -108,6 +109,7 @@ class ReplyFetcher:
         return done
 
     def is_in_transit(self, request_id: str) -> bool:
+        """Return whether the reply to this request is announced but not fully downloaded."""
         return request_id in self._partial
 
     def _release(self, reply: _PartialReply) -> None:

@@ -7,7 +7,9 @@ Replaces:
 * ``extensions.get_middleware`` with a function that returns our middleware.
 * ``node_auth.SYSTEM_TIME_TOLERANCE`` and ``TIMESTAMP_TOLERANCE``.
 
-Why: Flower has no setting for any of these. Its timestamp check lets a node's clock be only five seconds ahead; the patch allows ``MAX_CLOCK_SKEW_S`` in both directions. The other modules of this package give the reasons for their classes.
+Why: Flower has no setting for any of these. Its timestamp check lets a node's clock be only five seconds
+ahead; the patch allows ``MAX_CLOCK_SKEW_S`` in both directions. The other modules of this package give the
+reasons for their classes.
 
 Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``, ``tests/compatibility/test_clocks.py``.
 """

@@ -108,6 +108,7 @@ class InnerProcess:
         self._heartbeat_folder = heartbeat_folder
 
     def train(self, job: InnerJob) -> TrainingResult:
+        """Run a training job and return its adapter and report; raise InnerJobError on failure."""
         self._run("train", job, ())
         try:
             adapter = (job.out / "adapter.safetensors").read_bytes()
@@ -116,6 +117,7 @@ class InnerProcess:
         return TrainingResult(adapter=adapter, report=_read_report(job.out))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
+        """Run an evaluation job and return the loss in nats of "parent" and of each named candidate."""
         options = [part for name, path in candidates.items() for part in ("--candidate", f"{name}={path}")]
         self._run("evaluate", job, options)
         return _parse_losses(_read_report(job.out), {"parent", *candidates})

@@ -54,9 +54,11 @@ class JsonRpcChainView:
         self._views = ContractReader(self.rpc, deployment.addresses)
 
     def round(self, task: int, round_number: int) -> RoundView:
+        """Return a round's state. Its phase is NONE if the round was never requested."""
         return self.read(RoundView, "Lens", "roundOf", task, round_number)
 
     def task(self, task: int) -> TaskView:
+        """Return a task's state; raise NodeRefusalError if the task does not exist."""
         with translate_chain_errors():
             try:
                 return self._views.task(task)
@@ -67,6 +69,11 @@ class JsonRpcChainView:
                 raise
 
     def approved_policy_digest(self, task: int, node: str) -> str:
+        """Return the policy digest in the node's latest ``Approved`` event for the task.
+
+        Raises:
+            NodeRefusalError: The node has never approved the task.
+        """
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)
@@ -82,9 +89,11 @@ class JsonRpcChainView:
         raise NodeRefusalError("not_approved", f"the chain holds no approval of task {task} by {node}")
 
     def node(self, address: str) -> NodeView:
+        """Return a node's entry in the Registry contract."""
         return self.read(NodeView, "Registry", "nodeOf", address)
 
     def clock_ahead_s(self) -> float:
+        """Return how many seconds the local clock is ahead of the chain's (negative if behind)."""
         with translate_chain_errors():
             return self.rpc.clock_ahead_s()
 

@@ -24,7 +24,7 @@ _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
 
 
 class Store(Protocol):
-    """Content-addressed artifact store. Every method may raise HubUnavailableError, HubRejectedError or OSError."""
+    """Content-addressed artifact store. Every method may raise HubError or OSError."""
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         """Download an artifact and verify its digest, resuming an interrupted download.

@@ -145,6 +145,13 @@ class HttpStore:
         self._cache = None if cache_url is None else Session(cache_url, None, timeout_s=_TIMEOUT_S)
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
+        """Download an artifact from the cache or else the hub, and verify its digest.
+
+        Args:
+            digest: The artifact's SHA-256.
+            file: The destination, which appears only when it is complete.
+            max_bytes: Larger artifacts are refused.
+        """
         if self._cache is not None:
             try:
                 with deadline(_TIMEOUT_S + max_bytes / _MIN_CACHE_BYTES_PER_S):
@@ -156,6 +163,7 @@ class HttpStore:
         artifacts.download(self._files, digest, file, max_bytes)
 
     def upload(self, digest: str, file: Path) -> None:
+        """Upload a file to the hub under its digest, unless the hub already has it."""
         artifacts.upload(self._files, digest, file)
 
 
@@ -173,15 +181,25 @@ class HttpHub(HttpStore):
         self._api = Client(url, token, timeout_s=_TIMEOUT_S, max_attempts=1, transport=transport)
 
     def round(self, task: int, round_number: int) -> RoundResponse:
+        """Fetch a round's current state as the hub has indexed it."""
         return parse_response(RoundResponse, self._api.get(f"/v1/tasks/{task}/rounds/{round_number}"))
 
     def spec_digest(self, task: int) -> str:
+        """Fetch the digest of the task's spec."""
         return self._api.task(task).spec_digest
 
     def signers(self) -> Mapping[str, str]:
+        """Fetch the address of the signing key for each node address."""
         return {node.node: node.signer for node in self._api.nodes()}
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
+        """Have the hub check on chain whether a signature is the node's (including ERC-1271).
+
+        Args:
+            node: The node's address.
+            digest: The signed 32-byte digest, as 0x-prefixed hex.
+            signature: The signature, as 0x-prefixed hex.
+        """
         body = {"digest": digest, "signature": signature}
         response = self._api.post(f"/v1/nodes/{node}/signature-checks", body)
         return parse_response(SignatureCheckResponse, response).is_accepted
@@ -193,6 +211,7 @@ class HttpHub(HttpStore):
             return file.read_bytes()
 
     def has_artifact(self, digest: str) -> bool:
+        """Return whether the hub's store has the artifact, without downloading it."""
         try:
             self._api.send("HEAD", f"/v1/artifacts/{digest}")
         except HubRejectedError as refusal:
@@ -202,10 +221,24 @@ class HttpHub(HttpStore):
         return True
 
     def grant(self, task: int, round_number: int, node: str) -> str:
+        """Obtain a token for a round's files for a drawn node, revoking the node's previous one.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            node: The node's address.
+        """
         response = self._api.post(f"/v1/tasks/{task}/rounds/{round_number}/grants", {"node": node})
         return parse_response(GrantResponse, response).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
+        """Submit a sealed proposal.
+
+        Args:
+            proposal: The sealed proposal.
+            signature: The node's EIP-712 signature over it.
+            opening: The digests behind the seal. The hub keeps them secret until the Opening phase.
+        """
         self._submit_round_message(
             "proposals",
             proposal,
@@ -215,20 +248,32 @@ class HttpHub(HttpStore):
         )
 
     def open(self, opening: Opening) -> None:
+        """Submit the digests behind a sealed proposal."""
         self._submit_round_message("openings", opening)
 
     def commit(self, commit: Commit, signature: str) -> None:
+        """Submit a signed commitment to scores."""
         self._submit_round_message("commits", commit, signature=signature)
 
     def reveal(self, reveal: Reveal) -> None:
+        """Submit the scores behind a commitment."""
         self._submit_round_message("reveals", reveal)
 
     def attest(self, attestation: Attestation, signature: str) -> None:
+        """Submit a signed attestation of the round's aggregate."""
         self._submit_round_message("attestations", attestation, signature=signature)
 
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
+        """Report why nodes have not submitted anything in a phase, replacing the previous report.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            phase: The phase that the report is about.
+            notes: One entry for each absent node.
+        """
         path = f"/v1/tasks/{task}/rounds/{round_number}/absences/{phase.label}"
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 

@@ -97,9 +97,11 @@ class ValidatingSigner:
 
     @property
     def node(self) -> str:
+        """The node's address, under which it was admitted."""
         return self._signer.node
 
     def address(self) -> str:
+        """Return the address of the signing key, or of the contract wallet that it signs for."""
         return self._signer.address()
 
     def sign(self, message: RoundMessage) -> str:

@@ -50,14 +50,24 @@ class KeySigner:
 
     @property
     def node(self) -> str:
+        """The node's address, under which it was admitted."""
         return self._node
 
     def address(self) -> str:
+        """Return the address of the signing key, or of the contract wallet that it signs for."""
         return self._key.address
 
     def sign(self, message: RoundMessage) -> str:
+        """Return the EIP-712 signature of a message."""
         return message.sign(self._domain, self._key.reveal())
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
+        """Return the EIP-191 signature that proves the node's identity in one round.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+        """
         text = build_identity_text(self._domain.chain_id, self._node, task, round_number, challenge)
         return sign(personal_digest(text), self._key.reveal())

@@ -179,15 +179,18 @@ class SocketSigner:
 
     @property
     def node(self) -> str:
+        """The node's address, under which it was admitted."""
         return self._node
 
     def address(self) -> str:
+        """Fetch the address of the signing key, or of its contract wallet, from the signer process."""
         address = self._call(AddressRequest()).address
         if address is None:
             raise _unusable()
         return address
 
     def sign(self, message: RoundMessage) -> str:
+        """Have the signer process validate and sign a message; raise NodeRefusalError if it does not."""
         match message:
             case Proposal():
                 return self._signature(SignProposalRequest(message=message))
@@ -197,6 +200,13 @@ class SocketSigner:
                 return self._signature(SignAttestationRequest(message=message))
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
+        """Have the signer process sign an identity challenge for an open round.
+
+        Args:
+            task: The task's number.
+            round_number: The round's number within the task.
+            challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+        """
         return self._signature(SignIdentityRequest(task=task, round=round_number, challenge=challenge))
 
     def _signature(self, request: _Wire) -> str:

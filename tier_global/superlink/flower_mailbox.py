@@ -56,12 +56,15 @@ class FlowerMailbox:
         """By message ID, in the order of sending."""
 
     def connected(self) -> Mapping[int, str]:
+        """Return the registered name (a node address, or "") of each connected SuperNode, by its ID."""
         return {node.node_id: node.name for node in self._grid.get_nodes()}
 
     def send(self, request: Request, to: int) -> str | None:
+        """Send a request to the SuperNode with ID ``to``; return the message ID, or None on failure."""
         return self._send(request, to, is_probe=False)
 
     def collect(self) -> list[Delivery]:
+        """Return new replies and lost messages without blocking, and probe nodes that are silent."""
         replies = self._replies.collect(self._pending.keys())
         deliveries = {message_id: _to_delivery(message_id, reply) for message_id, reply in replies.items()}
         deliveries |= {

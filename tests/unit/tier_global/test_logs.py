@@ -57,7 +57,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
 
     def collect_from_a_liar(mailbox: SimMailbox) -> list[Delivery]:
         return [
-            Delivery(delivery.letter, reply)
+            Delivery(delivery.message_id, reply)
             if isinstance(delivery.reply, IdentifyReply) and delivery.reply.node == opening.node
             else delivery
             for delivery in collect(mailbox)

@@ -166,7 +166,7 @@ def test_worker_and_api_outlive_a_killed_server(
         eventually(lambda: indexed(rig) == 1)
         mortal.kill()
         rig.chain.mine()
-        eventually(lambda: "trying again" in caplog.text)
+        eventually(lambda: "will be retried" in caplog.text)
         assert "unexpected" not in caplog.text
         answer = rig.admin.get("/v1/tasks")
         assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")

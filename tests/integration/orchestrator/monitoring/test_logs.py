@@ -166,7 +166,7 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
             # What is wrong in a request may be a secret that went to the wrong place.
             assert session.post("/v1/nodes", json={"node": KEY, "token": token}).status_code == 422
             assert session.get(f"/v1/{token}").status_code == 404
-        worker.eventually(lambda: "trying again" in worker.log.read_text())
+        worker.eventually(lambda: "will be retried" in worker.log.read_text())
     finally:
         written = [process.end() for process in (server, worker)]
     for text in written:

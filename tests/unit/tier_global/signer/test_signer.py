@@ -243,7 +243,7 @@ def test_over_the_socket_it_is_the_same_signer(desk: Desk, path: Path) -> None:
         assert client.address() == desk.key.address
         message.require_signer(DOMAIN, client.sign(message), desk.key.address)
         client.identify(TASK, ROUND, CHALLENGE)
-        with pytest.raises(NodeRefusalError, match="another proposal was signed") as refused:
+        with pytest.raises(NodeRefusalError, match="proposal") as refused:
             client.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
         assert refused.value.code == "signed_another"
 
