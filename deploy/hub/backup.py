@@ -88,7 +88,7 @@ def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) 
         hub, copies, saved, damaged = find_service_user(settings), open_backup_artifacts(folder), [], []
         with acting_as(hub):
             store = open_artifacts(settings)
-            digests = list(store.untouched_since(_FAR_FUTURE_UNIX_S)) if with_artifacts else []
+            digests = list(store.list_unused_since(_FAR_FUTURE_UNIX_S)) if with_artifacts else []
         for digest in digests:
             try:
                 copies.put(digest, _read_as(hub, store, digest))

@@ -161,7 +161,7 @@ def _check_artifacts(settings: Settings) -> Checks:
         store = open_artifacts(settings)
         store.put(digest, [data])
         is_same = store.read(digest, len(data)) == data
-        store.remove_untouched(digest, int(time.time()) + 86_400)
+        store.remove_if_unused(digest, int(time.time()) + 86_400)
         warning = check_artifact_space(settings, store, int(time.time()))
     if is_same:
         yield ok("artifacts", f"wrote a test artifact to {where} and read it back")

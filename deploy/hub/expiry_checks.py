@@ -68,7 +68,7 @@ def check_artifact_space(settings: Settings, store: ArtifactStore, now_unix_s: i
     if settings.artifact_bucket_url is None:
         stored_bytes = store.usage().size_bytes
         new_bytes = stored_bytes - sum(
-            map(store.size_bytes, store.untouched_since(now_unix_s - WARNING_WINDOW_S))
+            map(store.size_bytes, store.list_unused_since(now_unix_s - WARNING_WINDOW_S))
         )
     free_bytes = shutil.disk_usage(settings.artifact_folder).free - settings.artifact_reserve_bytes
     if settings.artifact_quota_bytes:

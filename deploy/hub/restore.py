@@ -25,7 +25,7 @@ from deploy.hub.folders import PUBLIC_MODE, install_file, make_folders, sqlite_f
 from deploy.hub.init import lock_hub
 from deploy.hub.ports import is_port_in_use
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditEpoch, AuditRowRow
+from orchestrator.audit.tables import AuditEpoch, AuditLogRow
 from orchestrator.chain.factory import open_reader
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.cli.server import restore_marker, trust_ca_file
@@ -217,5 +217,5 @@ def _resume_audit_log(settings: Settings, backup: BackupManifest, relayer: str) 
                 last = last.model_copy(update={"number": gap.last})
             entry = build_local_context(RESTORE).entry("done", now_unix_s)
             facts = {"reason": gap and gap.reason, "body_digest": f"0x{backup.database_sha256}"}
-            unit.add(AuditRowRow(**AuditRow.after(last, entry.model_copy(update=facts)).model_dump()))
+            unit.add(AuditLogRow(**AuditRow.after(last, entry.model_copy(update=facts)).model_dump()))
     return gap

@@ -3,7 +3,7 @@
     stored/DIGEST                      an artifact; it gets there in one request, after its digest was checked
     wanted/DIGEST                      empty; its time is that of the last put
     incoming/UPLOADER/DIGEST/OFFSET    a piece of an unfinished upload: any process can go on with it
-    removed/DIGEST                     what ``remove_untouched`` has in hand
+    removed/DIGEST                     what ``remove_if_unused`` has in hand
 
 Bytes wait in a file without a name until they are checked, so a process that is killed leaves nothing.
 The server must show each write to the next read, as Amazon S3, MinIO and Ceph do.
@@ -30,11 +30,11 @@ from collegium.http.proxies import build_no_proxy_env
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
-    StorageFull,
+    ChunkLengthError,
+    StorageFullError,
     StoreUsage,
-    UploadPiece,
     UploadProgress,
-    WrongPieceLength,
+    UploadRange,
 )
 from orchestrator.artifacts.space import Space
 from orchestrator.common.errors import DigestMismatchError, NotFoundError, UnavailableError
@@ -81,19 +81,19 @@ class BucketArtifactStore(ArtifactStore):
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
         """As ``ArtifactStore.put``."""
-        receiving.require_name(digest)
+        receiving.require_valid_digest(digest)
         with self._file(length_bytes or 0) as file:
             receiving.receive(file, chunks, self._space)
             return self._publish(digest, file)
 
     def append(
-        self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
+        self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
         """As ``ArtifactStore.append``. Of two pieces at a time one counts; the digest decides."""
-        receiving.require_name(digest)
-        receiving.require_size(piece.total_bytes, self._space)
+        receiving.require_valid_digest(digest)
+        receiving.require_size(upload_range.total_bytes, self._space)
         if self._has(digest) and self._want(digest):
-            return UploadProgress(piece.total_bytes, is_complete=True)
+            return UploadProgress(upload_range.total_bytes, is_complete=True)
         owner = f"incoming/{hashlib.sha256(uploader.encode()).hexdigest()[:16]}/"
         prefix, sizes = f"{owner}{digest}/", {each["Key"]: each["Size"] for each in self._list(owner)}
         receiving.require_few_uploads(len({key.split("/")[2] for key in sizes} - {digest}))
@@ -101,10 +101,10 @@ class BucketArtifactStore(ArtifactStore):
         while sizes.get(key := f"{prefix}{offset_bytes}"):
             before.append(key)
             offset_bytes += sizes[key]
-        receiving.require_offset(piece.begins_at, offset_bytes)
+        receiving.require_offset(upload_range.start, offset_bytes)
         try:
-            progress = self._add(digest, piece, chunks, before, key, offset_bytes)
-        except (WrongPieceLength, DigestMismatchError, StorageFull):
+            progress = self._add(digest, upload_range, chunks, before, key, offset_bytes)
+        except (ChunkLengthError, DigestMismatchError, StorageFullError):
             self._delete(prefix)
             raise
         if progress.is_complete:
@@ -112,19 +112,25 @@ class BucketArtifactStore(ArtifactStore):
         return progress
 
     def _add(
-        self, digest: str, piece: UploadPiece, chunks: Iterable[bytes], before: list[str], key: str, at: int
+        self,
+        digest: str,
+        upload_range: UploadRange,
+        chunks: Iterable[bytes],
+        before: list[str],
+        key: str,
+        at: int,
     ) -> UploadProgress:
         """Keep a piece under ``key``, or store the artifact if it is the last."""
-        with self._file(piece.total_bytes) as file:
+        with self._file(upload_range.total_bytes) as file:
             file.seek(at)
             try:
-                receiving.receive(file, chunks, self._space, piece.max_bytes)
+                receiving.receive(file, chunks, self._space, upload_range.max_bytes)
             finally:
                 # Also what came before its source failed.
-                if at < (reached := file.tell()) < piece.total_bytes:
+                if at < (reached := file.tell()) < upload_range.total_bytes:
                     file.seek(at)
-                    self._ask("put_object", Key=key, Body=file)
-            if reached < piece.total_bytes:
+                    self._call("put_object", Key=key, Body=file)
+            if reached < upload_range.total_bytes:
                 return UploadProgress(reached, is_complete=False)
             file.seek(0)
             earlier = chain.from_iterable(map(self._read, before))
@@ -135,10 +141,12 @@ class BucketArtifactStore(ArtifactStore):
         """The artifact's size. Raises NotFoundError."""
         with suppress(NotFoundError, DigestMismatchError):
             return int(
-                self._ask("head_object", Key=f"stored/{receiving.require_name(digest)}")["ContentLength"]
+                self._call("head_object", Key=f"stored/{receiving.require_valid_digest(digest)}")[
+                    "ContentLength"
+                ]
             )
         # An answer without a body does not tell a missing bucket from a missing artifact.
-        self._ask("list_objects_v2", MaxKeys=1)
+        self._call("list_objects_v2", MaxKeys=1)
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
@@ -151,35 +159,35 @@ class BucketArtifactStore(ArtifactStore):
         sizes = [each["Size"] for each in self._list("stored/")]
         return StoreUsage(len(sizes), sum(sizes))
 
-    def untouched_since(self, unix_s: int) -> Iterator[str]:
+    def list_unused_since(self, unix_s: int) -> Iterator[str]:
         """The digests of the artifacts that nobody has put since a time."""
         # One that somebody copied into the bucket has no mark.
         stored, wanted = self._times_unix_s("stored/"), self._times_unix_s("wanted/")
         return (digest for digest, at in stored.items() if max(at, wanted.get(digest, 0)) < unix_s)
 
-    def remove_untouched(self, digest: str, unix_s: int) -> bool:
+    def remove_if_unused(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
         with suppress(NotFoundError):
             # Set aside first: who puts it from now on stores it anew, who did before is seen by the time.
             self._move(f"stored/{digest}", f"removed/{digest}")
             if any(at >= unix_s for at in self._times_unix_s(f"wanted/{digest}").values()):
-                self.put_back()
+                self.restore_interrupted_removals()
                 return False
             self._delete(f"removed/{digest}")
             self._delete(f"wanted/{digest}")
             return True
         return False
 
-    def put_back(self) -> None:
-        """Give back what a ``remove_untouched`` had in hand when its process died; none may be at work."""
+    def restore_interrupted_removals(self) -> None:
+        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
         for each in self._list("removed/"):
             self._move(each["Key"], each["Key"].replace("removed/", "stored/", 1))
 
-    def remove_parts(self, unix_s: int) -> None:
+    def remove_stale_uploads(self, unix_s: int) -> None:
         """Remove the pieces of unfinished uploads that came before a time."""
         for name, at in self._times_unix_s("incoming/").items():
             if at < unix_s:
-                self._ask("delete_object", Key=f"incoming/{name}")
+                self._call("delete_object", Key=f"incoming/{name}")
 
     @contextmanager
     def _file(self, expected_bytes: int) -> Iterator[FileIO]:
@@ -196,12 +204,12 @@ class BucketArtifactStore(ArtifactStore):
         if self._want(digest):
             return False
         file.seek(0)
-        self._ask("put_object", Key=f"stored/{digest}", Body=file)
+        self._call("put_object", Key=f"stored/{digest}", Body=file)
         return True
 
     def _want(self, digest: str) -> bool:
-        """Mark an artifact as wanted today; then look whether it is stored (see ``remove_untouched``)."""
-        self._ask("put_object", Key=f"wanted/{digest}", Body=b"")
+        """Mark an artifact as wanted today; then look whether it is stored (see ``remove_if_unused``)."""
+        self._call("put_object", Key=f"wanted/{digest}", Body=b"")
         return self._has(digest)
 
     def _has(self, digest: str) -> bool:
@@ -210,16 +218,16 @@ class BucketArtifactStore(ArtifactStore):
     def _read(self, key: str, span: range | None = None) -> Generator[bytes]:
         if span is None or span:
             part = {} if span is None else {"Range": f"bytes={span.start}-{span.stop - 1}"}
-            with closing(self._ask("get_object", Key=key, **part)["Body"]) as body, self._errors():
+            with closing(self._call("get_object", Key=key, **part)["Body"]) as body, self._errors():
                 yield from body.iter_chunks(receiving.CHUNK_BYTES)
 
     def _move(self, key: str, new_key: str) -> None:
-        self._ask("copy_object", Key=new_key, CopySource={"Bucket": self._bucket, "Key": key})
-        self._ask("delete_object", Key=key)
+        self._call("copy_object", Key=new_key, CopySource={"Bucket": self._bucket, "Key": key})
+        self._call("delete_object", Key=key)
 
     def _delete(self, prefix: str) -> None:
         for each in self._list(prefix):
-            self._ask("delete_object", Key=each["Key"])
+            self._call("delete_object", Key=each["Key"])
 
     def _times_unix_s(self, prefix: str) -> dict[str, float]:
         """When each object was written, by what follows the prefix in its key."""
@@ -231,7 +239,7 @@ class BucketArtifactStore(ArtifactStore):
             pages = self._s3.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix)
             return [each for page in pages for each in page.get("Contents", ())]
 
-    def _ask(self, operation: str, **arguments: object) -> Any:
+    def _call(self, operation: str, **arguments: object) -> Any:
         with self._errors():
             return getattr(self._s3, operation)(Bucket=self._bucket, **arguments)
 
@@ -247,6 +255,6 @@ class BucketArtifactStore(ArtifactStore):
             if code in ("404", "NoSuchKey"):
                 raise NotFoundError(f"{self._name} does not hold it") from None
             if "Quota" in code or "Full" in code:
-                raise StorageFull(f"{self._name} is full; nothing was stored") from None
+                raise StorageFullError(f"{self._name} is full; nothing was stored") from None
             remedy = _REMEDIES.get(code, "look at the server, its address and its certificate")
             raise UnavailableError(f"{self._name} does not work ({code}); {remedy}") from None

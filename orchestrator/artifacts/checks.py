@@ -16,22 +16,22 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
         UnprocessableError: the spec or the initial adapter is not stored, or the terms contradict the spec.
         ProtocolError: the spec or the initial adapter is not what it should be.
     """
-    spec = stored_spec(artifacts, terms.spec_digest)
+    spec = load_spec(artifacts, terms.spec_digest)
     if spec.initial_adapter_digest != terms.initial_adapter_digest:
         raise UnprocessableError(
             f"the spec's initial adapter is {spec.initial_adapter_digest}, not {terms.initial_adapter_digest}",
             code="wrong_terms",
         )
-    if (fewest := min(terms.proposers, terms.min_seats)) < (least := spec.aggregation.min_contributions):
+    if (fewest := min(terms.proposers, terms.min_seats)) < (needed := spec.aggregation.min_contributions):
         raise UnprocessableError(
-            f"the spec's rule {spec.aggregation.rule} needs {least} contributions, "
+            f"the spec's rule {spec.aggregation.rule} needs {needed} contributions, "
             f"a round may have {fewest} proposers; raise proposers and min_seats",
             code="wrong_terms",
         )
     check_stored_adapter(artifacts, spec.manifest, terms.initial_adapter_digest)
 
 
-def stored_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
+def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     """A spec from the store.
 
     Raises:

@@ -8,7 +8,7 @@ from contracts.api.identity import Role
 from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.web.access.principal import Principal
 
-MAX_OF_ONE: dict[Role, int] = {"admin": 512, "coordinator": 512, "operator": 32, "auditor": 32}
+MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 512, "coordinator": 512, "operator": 32, "auditor": 32}
 _LATER_S = 5
 
 
@@ -16,26 +16,26 @@ class Downloads:
     """Counts them, from the first piece to the last."""
 
     def __init__(self) -> None:
-        self._of_one = Counter[str]()
+        self._per_account = Counter[str]()
         # The pieces are read by threads.
         self._lock = threading.Lock()
 
-    def counted(self, principal: Principal, pieces: Generator[bytes]) -> Generator[bytes]:
-        """Yield an empty piece once the download has a slot, then ``pieces``; closing frees the slot.
+    def limit(self, principal: Principal, chunks: Generator[bytes]) -> Generator[bytes]:
+        """Yield an empty piece once the download has a slot, then ``chunks``; closing frees the slot.
 
         Raises:
             TooManyRequestsError: The principal has reached its limit of concurrent downloads.
         """
-        account, most = principal.account, MAX_OF_ONE[principal.role]
+        account, limit = principal.account, MAX_PER_PRINCIPAL[principal.role]
         with self._lock:
-            if self._of_one[account] >= most:
-                raise TooManyRequestsError(f"you read {most} artifacts already; wait for one", _LATER_S)
-            self._of_one[account] += 1
+            if self._per_account[account] >= limit:
+                raise TooManyRequestsError(f"you read {limit} artifacts already; wait for one", _LATER_S)
+            self._per_account[account] += 1
         try:
             yield b""
-            yield from pieces
+            yield from chunks
         finally:
             with self._lock:
-                self._of_one[account] -= 1
-                if not self._of_one[account]:
-                    del self._of_one[account]
+                self._per_account[account] -= 1
+                if not self._per_account[account]:
+                    del self._per_account[account]

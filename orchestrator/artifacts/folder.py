@@ -17,11 +17,11 @@ from collegium.system.files import sync_folder, try_lock
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
-    StorageFull,
+    ChunkLengthError,
+    StorageFullError,
     StoreUsage,
-    UploadPiece,
     UploadProgress,
-    WrongPieceLength,
+    UploadRange,
 )
 from orchestrator.artifacts.receiving import disk_errors
 from orchestrator.artifacts.space import Space, file_sizes
@@ -60,28 +60,28 @@ class FolderArtifactStore(ArtifactStore):
             Path(temporary).unlink(missing_ok=True)
 
     def append(
-        self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
+        self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
         """As ``ArtifactStore.append``."""
         path = self._path(digest)
-        receiving.require_size(piece.total_bytes, self._space)
+        receiving.require_size(upload_range.total_bytes, self._space)
         if _touch(path):
-            return UploadProgress(piece.total_bytes, is_complete=True)
+            return UploadProgress(upload_range.total_bytes, is_complete=True)
         with self._part_of(digest, uploader) as (part, file):
             offset_bytes = file.seek(0, os.SEEK_END)
-            receiving.require_offset(piece.begins_at, offset_bytes)
+            receiving.require_offset(upload_range.start, offset_bytes)
             try:
-                receiving.require_room(piece.total_bytes - offset_bytes, self._space)
-                receiving.receive(file, chunks, self._space, piece.max_bytes)
-                if file.tell() < piece.total_bytes:
+                receiving.require_room(upload_range.total_bytes - offset_bytes, self._space)
+                receiving.receive(file, chunks, self._space, upload_range.max_bytes)
+                if file.tell() < upload_range.total_bytes:
                     return UploadProgress(file.tell(), is_complete=False)
                 file.seek(0)
                 receiving.require_digest(hashlib.file_digest(file, "sha256"), digest)
                 is_new = self._publish(part, path)
-            except (WrongPieceLength, DigestMismatchError, StorageFull):
+            except (ChunkLengthError, DigestMismatchError, StorageFullError):
                 part.unlink(missing_ok=True)
                 raise
-        return UploadProgress(piece.total_bytes, is_complete=True, is_new=is_new)
+        return UploadProgress(upload_range.total_bytes, is_complete=True, is_new=is_new)
 
     def size_bytes(self, digest: str) -> int:
         """The artifact's size. Raises NotFoundError."""
@@ -101,7 +101,7 @@ class FolderArtifactStore(ArtifactStore):
             sizes = [size for folder in folders if folder.match(_SUB_FOLDERS) for size in file_sizes(folder)]
         return StoreUsage(len(sizes), sum(sizes))
 
-    def untouched_since(self, unix_s: int) -> Iterator[str]:
+    def list_unused_since(self, unix_s: int) -> Iterator[str]:
         """The digests of the artifacts that nobody has put since a time."""
         for folder in sorted(self._folder.glob(_SUB_FOLDERS)):
             for file in sorted(folder.iterdir()):
@@ -109,7 +109,7 @@ class FolderArtifactStore(ArtifactStore):
                     if file.stat().st_mtime < unix_s:
                         yield "0x" + file.name
 
-    def remove_untouched(self, digest: str, unix_s: int) -> bool:
+    def remove_if_unused(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
         path = self._path(digest)
         # Set aside first: whoever puts it from now on stores it anew, whoever did before is seen by the time.
@@ -119,17 +119,17 @@ class FolderArtifactStore(ArtifactStore):
         except FileNotFoundError:
             return False
         if aside.stat().st_mtime >= unix_s:
-            _give_back(aside, path)
+            _restore(aside, path)
             return False
         aside.unlink()
         return True
 
-    def put_back(self) -> None:
-        """Give back what a ``remove_untouched`` had in hand when its process died; none may be at work."""
+    def restore_interrupted_removals(self) -> None:
+        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
         for aside in self._parts_folder().glob(f"*{_SET_ASIDE}"):
-            _give_back(aside, self._path("0x" + aside.name.removesuffix(_SET_ASIDE)))
+            _restore(aside, self._path("0x" + aside.name.removesuffix(_SET_ASIDE)))
 
-    def remove_parts(self, unix_s: int) -> None:
+    def remove_stale_uploads(self, unix_s: int) -> None:
         """Remove what unfinished uploads have left, if nothing came since a time."""
         for file in self._parts_folder().iterdir():
             with suppress(FileNotFoundError):
@@ -173,7 +173,7 @@ class FolderArtifactStore(ArtifactStore):
             temporary.unlink(missing_ok=True)
             return False
         receiving.require_room(0, self._space)
-        _give_name(temporary, path)
+        _rename_durably(temporary, path)
         return True
 
     def _parts_folder(self) -> Path:
@@ -183,23 +183,23 @@ class FolderArtifactStore(ArtifactStore):
         return folder
 
     def _path(self, digest: str) -> Path:
-        receiving.require_name(digest)
+        receiving.require_valid_digest(digest)
         return self._folder / digest[2:4] / digest[2:]
 
 
-def _give_name(file: Path, path: Path) -> None:
+def _rename_durably(file: Path, path: Path) -> None:
     with disk_errors():
         path.parent.mkdir(parents=True, exist_ok=True)
         os.replace(file, path)
         sync_folder(path.parent)
 
 
-def _give_back(aside: Path, path: Path) -> None:
+def _restore(aside: Path, path: Path) -> None:
     """Undo that an artifact was set aside, also on a full disk; somebody may have stored it anew."""
     if _touch(path):
         aside.unlink(missing_ok=True)
     else:
-        _give_name(aside, path)
+        _rename_durably(aside, path)
 
 
 def _touch(path: Path) -> bool:

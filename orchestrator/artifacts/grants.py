@@ -10,7 +10,7 @@ from sqlalchemy import delete, select
 
 from contracts.api.rounds import GrantResponse
 from contracts.protocol.messages import MAX_REPORT_BYTES
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import logged_digest
@@ -23,7 +23,7 @@ from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.web.access.principal import GRANT, Principal
 
 OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
-LASTS_S = 7 * 86_400
+TTL_S = 7 * 86_400
 """A node whose grant has ended says so, and gets another."""
 MAX_FILES = 4
 """An adapter and its report; and both again, for a node that trains anew after a reorganisation."""
@@ -37,7 +37,7 @@ class Grants:
     artifacts: ArtifactStore
     tokens: TokenService
 
-    def give(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
+    def create(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
         """A grant for an open round, in the place of the node's last one for the task.
 
         A node that was dismissed after the draw gets one too, so that the coordinator carries on.
@@ -58,10 +58,10 @@ class Grants:
             )
         max_bytes = 0
         if node in state.proposers:
-            adapter_bytes = stored_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
+            adapter_bytes = load_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
             max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
-        order = TokenCreateRequest(
-            name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=LASTS_S
+        request = TokenCreateRequest(
+            name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=TTL_S
         )
         with self.database.write() as unit:
             files = []
@@ -69,11 +69,11 @@ class Grants:
                 unit.execute(delete(TokenRecord).filter_by(id=last.token, node=node, name=GRANT))
                 files = last.files if last.round == round_number else []
             issuers = collect_issuers(unit, by, self.tokens.clock.now_unix_s())
-            token = self.tokens.add(unit, order, issued_by=by.name, issuers=issuers)
+            token = self.tokens.add(unit, request, issued_by=by.name, issuers=issuers)
             unit.merge(Grant(task, node, round_number, token.token, max_bytes, files))
         return GrantResponse(secret=token.secret)
 
-    def require(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
+    def authorize_upload(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
         """Count a file against a node's grant, before any of it is stored.
 
         Raises:

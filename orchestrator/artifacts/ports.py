@@ -8,31 +8,31 @@ from typing import Protocol
 from orchestrator.common.errors import OrchestratorError, TooLargeError, UnprocessableError
 
 
-class StorageFull(OrchestratorError):
+class StorageFullError(OrchestratorError):
     """The store's quota is used up, or its disk is full."""
 
     code = "storage_full"
     status = HTTPStatus.INSUFFICIENT_STORAGE
 
 
-class WrongPieceLength(UnprocessableError):
+class ChunkLengthError(UnprocessableError):
     """The body has not the length that the piece said."""
 
-    code = "wrong_piece_length"
+    code = "wrong_chunk_length"
 
 
 @dataclass(frozen=True)
-class UploadPiece:
-    """Bytes ``begins_at`` to ``ends_before`` of an artifact; ``begins_at`` None asks how far it is."""
+class UploadRange:
+    """Bytes ``start`` to ``stop`` of an artifact; ``start`` None asks how far it is."""
 
-    begins_at: int | None
-    ends_before: int
+    start: int | None
+    stop: int
     total_bytes: int
 
     @property
     def max_bytes(self) -> int:
         """How many bytes come with it."""
-        return 0 if self.begins_at is None else self.ends_before - self.begins_at
+        return 0 if self.start is None else self.stop - self.start
 
 
 @dataclass(frozen=True)
@@ -63,11 +63,11 @@ class ArtifactStore(Protocol):
         Raises:
             DigestMismatchError: the bytes have another digest, or the name is none; nothing is stored.
             TooLargeError: more bytes than the limit; nothing is stored.
-            StorageFull: there is no room for them; nothing is stored.
+            StorageFullError: there is no room for them; nothing is stored.
         """
 
     def append(
-        self, digest: str, uploader: str, piece: UploadPiece, chunks: Iterable[bytes]
+        self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
         """Add a piece to what an uploader has sent of an artifact; the last piece stores it.
 
@@ -76,8 +76,8 @@ class ArtifactStore(Protocol):
         Raises:
             ConflictError: the piece does not begin where the upload stands, another is on its way, or the
                 uploader has begun too many uploads; nothing is added.
-            WrongPieceLength: more bytes than the piece said; what was sent so far is forgotten.
-            DigestMismatchError, TooLargeError, StorageFull: as ``put``; what was sent so far is
+            ChunkLengthError: more bytes than the piece said; what was sent so far is forgotten.
+            DigestMismatchError, TooLargeError, StorageFullError: as ``put``; what was sent so far is
                 forgotten.
         """
 
@@ -102,14 +102,14 @@ class ArtifactStore(Protocol):
     def usage(self) -> StoreUsage:
         """How much is stored; what is still coming in is not counted. Raises Unavailable."""
 
-    def untouched_since(self, unix_s: int) -> Iterator[str]:
+    def list_unused_since(self, unix_s: int) -> Iterator[str]:
         """The digests of the artifacts that nobody has put since a time."""
 
-    def remove_untouched(self, digest: str, unix_s: int) -> bool:
+    def remove_if_unused(self, digest: str, unix_s: int) -> bool:
         """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
 
-    def put_back(self) -> None:
-        """Give back what a ``remove_untouched`` had in hand when its process died; none may be at work."""
+    def restore_interrupted_removals(self) -> None:
+        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
 
-    def remove_parts(self, unix_s: int) -> None:
+    def remove_stale_uploads(self, unix_s: int) -> None:
         """Remove what unfinished uploads have left, if nothing came since a time."""

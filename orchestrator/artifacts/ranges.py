@@ -4,14 +4,14 @@ import re
 
 from fastapi import Request
 
-from orchestrator.artifacts.ports import UploadPiece, WrongPieceLength
+from orchestrator.artifacts.ports import ChunkLengthError, UploadRange
 from orchestrator.common.errors import UnprocessableError
 
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
-_PIECE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")
+_CONTENT_RANGE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")
 
 
-def asked_span(request: Request, tag: str, size_bytes: int) -> range | None:
+def parse_range(request: Request, tag: str, size_bytes: int) -> range | None:
     """The one range that is asked for; None for the whole, also where several are asked for.
 
     A range that cannot be satisfied is empty. ``If-Range`` of another version asks for the whole.
@@ -28,36 +28,36 @@ def asked_span(request: Request, tag: str, size_bytes: int) -> range | None:
     return range(min(start, size_bytes), min(last + 1, size_bytes))
 
 
-def sent_piece(request: Request) -> UploadPiece | None:
+def parse_content_range(request: Request) -> UploadRange | None:
     """The piece that the body is, by ``Content-Range``; None when it is the whole.
 
     Raises:
         UnprocessableError: it cannot be read.
-        WrongPieceLength: ``Content-Length`` says otherwise.
+        ChunkLengthError: ``Content-Length`` says otherwise.
     """
     header = request.headers.get("Content-Range")
     if header is None:
         return None
-    match = _PIECE.fullmatch(header.strip())
+    match = _CONTENT_RANGE.fullmatch(header.strip())
     if match is None:
         raise UnprocessableError(
             "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to ask how far",
             code="invalid_content_range",
         )
     total_bytes = int(match[3])
-    piece = (
-        UploadPiece(None, total_bytes, total_bytes)
+    upload_range = (
+        UploadRange(None, total_bytes, total_bytes)
         if match[1] is None
-        else UploadPiece(int(match[1]), int(match[2]) + 1, total_bytes)
+        else UploadRange(int(match[1]), int(match[2]) + 1, total_bytes)
     )
-    if piece.begins_at is not None and not piece.begins_at < piece.ends_before <= total_bytes:
+    if upload_range.start is not None and not upload_range.start < upload_range.stop <= total_bytes:
         raise UnprocessableError(
             "Content-Range names no bytes of an artifact of that size", code="invalid_content_range"
         )
     length_bytes = content_length(request)
-    if length_bytes is not None and length_bytes != piece.max_bytes:
-        raise WrongPieceLength("Content-Length and Content-Range do not agree")
-    return piece
+    if length_bytes is not None and length_bytes != upload_range.max_bytes:
+        raise ChunkLengthError("Content-Length and Content-Range do not agree")
+    return upload_range
 
 
 def content_length(request: Request) -> int | None:

@@ -9,7 +9,7 @@ from contracts.api.models import ArtifactResponse
 from contracts.digests import Digest
 from orchestrator.artifacts.downloads import Downloads
 from orchestrator.artifacts.ports import UploadProgress
-from orchestrator.artifacts.ranges import asked_span, content_length, sent_piece
+from orchestrator.artifacts.ranges import content_length, parse_content_range, parse_range
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.web.authorization import Caller, StreamingRoute
@@ -63,8 +63,8 @@ async def put_artifact(
     from `Upload-Offset`, which `Content-Range: bytes */TOTAL` without a body asks for.
     """
     uploads: Uploads = request.app.state.uploads
-    piece = sent_piece(request)
-    if piece is None:
+    upload_range = parse_content_range(request)
+    if upload_range is None:
         length_bytes = content_length(request)
         is_new = await uploads.run(
             request,
@@ -75,7 +75,9 @@ async def put_artifact(
             response.status_code = HTTPStatus.OK
         return ArtifactResponse(digest=digest, complete=True)
     progress: UploadProgress = await uploads.run(
-        request, principal, lambda chunks: services[ArtifactService].append(digest, principal, piece, chunks)
+        request,
+        principal,
+        lambda chunks: services[ArtifactService].append(digest, principal, upload_range, chunks),
     )
     response.headers[OFFSET_HEADER] = str(progress.offset_bytes)
     if not progress.is_complete:
@@ -116,10 +118,10 @@ def get_artifact(
     span = (
         None
         if matches_if_none_match(request, headers["ETag"])
-        else asked_span(request, headers["ETag"], size_bytes)
+        else parse_range(request, headers["ETag"], size_bytes)
     )
     if span is None:
-        return ClosingStream(downloads.counted(principal, store.chunks(digest)), headers, _MEDIA_TYPE)
+        return ClosingStream(downloads.limit(principal, store.chunks(digest)), headers, _MEDIA_TYPE)
     if span.start == span.stop:
         return problem_response(
             HTTPStatus.REQUESTED_RANGE_NOT_SATISFIABLE,
@@ -129,8 +131,8 @@ def get_artifact(
         )
     headers["Content-Length"] = str(span.stop - span.start)
     headers["Content-Range"] = f"bytes {span.start}-{span.stop - 1}/{size_bytes}"
-    pieces = downloads.counted(principal, store.chunks(digest, span.start, span.stop))
-    return ClosingStream(pieces, headers, _MEDIA_TYPE, HTTPStatus.PARTIAL_CONTENT)
+    chunks = downloads.limit(principal, store.chunks(digest, span.start, span.stop))
+    return ClosingStream(chunks, headers, _MEDIA_TYPE, HTTPStatus.PARTIAL_CONTENT)
 
 
 def _headers(digest: str, size_bytes: int) -> dict[str, str]:

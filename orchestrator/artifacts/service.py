@@ -4,10 +4,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from orchestrator.artifacts.grants import Grants
-from orchestrator.artifacts.ports import ArtifactStore, UploadPiece, UploadProgress
+from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import logged_digest
-from orchestrator.audit.usage import UsageRepository, require_changes_within, require_within
+from orchestrator.audit.usage import UsageRepository, require_change_quota, require_within_quota
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowedError
@@ -45,11 +45,11 @@ class ArtifactService:
         return is_new
 
     def append(
-        self, digest: str, principal: Principal, piece: UploadPiece, chunks: Iterable[bytes]
+        self, digest: str, principal: Principal, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
         """Add a piece to what the caller has sent. Errors as ``put`` and ``ArtifactStore.append``."""
-        self._require_allowance(principal, digest, piece.total_bytes)
-        progress = self.store.append(digest, principal.account, piece, chunks)
+        self._require_allowance(principal, digest, upload_range.total_bytes)
+        progress = self.store.append(digest, principal.account, upload_range, chunks)
         if progress.is_complete:
             self._note(digest, principal, is_new=progress.is_new)
         return progress
@@ -59,10 +59,10 @@ class ArtifactService:
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
-            require_changes_within(usage.changes + 1, principal.role, now_unix_s)
-            require_within(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
+            require_change_quota(usage.changes + 1, principal.role, now_unix_s)
+            require_within_quota(usage.stored_bytes + 1, self.daily_bytes, "store {} bytes", now_unix_s)
         if principal.node is not None:
-            self.grants.require(principal, digest, size_bytes)
+            self.grants.authorize_upload(principal, digest, size_bytes)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
         """Have the audit log say that an artifact is there now.
@@ -71,7 +71,7 @@ class ArtifactService:
         """
         if not is_new:
             with self.database.read() as unit:
-                if unit[AuditRepository].tells_of(UPLOAD, logged_digest(digest)):
+                if unit[AuditRepository].has_entry(UPLOAD, logged_digest(digest)):
                     return
         size_bytes = self.store.size_bytes(digest)
         with self.database.write() as unit:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from orchestrator.artifacts.ports import StorageFull
+from orchestrator.artifacts.ports import StorageFullError
 
 
 @dataclass(frozen=True)
@@ -26,19 +26,19 @@ class Space:
         """Refuse ``more_bytes`` beside what is in the folder, unfinished uploads included.
 
         Raises:
-            StorageFull: there is no room for them.
+            StorageFullError: there is no room for them.
         """
         if self.quota_bytes is not None:
             used_bytes = sum(file_sizes(self.folder))
             if used_bytes + more_bytes > self.quota_bytes:
-                raise StorageFull(
+                raise StorageFullError(
                     f"the artifact store holds {used_bytes} of at most {self.quota_bytes} bytes; nothing "
                     "was stored. Raise the quota, or shorten the days of retention"
                 )
         if self.reserve_bytes and self.folder.exists():
             free_bytes = shutil.disk_usage(self.folder).free
             if free_bytes - more_bytes < self.reserve_bytes:
-                raise StorageFull(
+                raise StorageFullError(
                     f"{free_bytes} bytes are free on the artifact store's disk, and {self.reserve_bytes} "
                     "must stay free; nothing was stored"
                 )

@@ -16,25 +16,25 @@ from starlette.requests import ClientDisconnect
 from orchestrator.common.errors import RequestTimeoutError, TooManyRequestsError, UnavailableError
 from orchestrator.web.access.principal import Principal
 
-PIECE_BYTES = 1 << 16
+MIN_PROGRESS_BYTES = 1 << 16
 CHUNK_BYTES = 1 << 20
-MOST = 16
-MAX_OF_ONE = 12
-MAX_OF_A_NODE = 2
+MAX_UPLOADS = 16
+MAX_PER_PRINCIPAL = 12
+MAX_PER_NODE = 2
 """Beside the others, so that no proposer takes another's place; only proposers get to send a body."""
-PIECE_DEADLINE_S = 20.0
+PROGRESS_TIMEOUT_S = 20.0
 _LATER_S = 5
 
 Result = TypeVar("Result")
 
 
 class Uploads:
-    """``most`` bodies at once, of which every 64 KiB have ``piece_deadline_s`` to arrive."""
+    """``limit`` bodies at once, of which every 64 KiB have ``progress_timeout_s`` to arrive."""
 
-    def __init__(self, most: int = MOST, piece_deadline_s: float = PIECE_DEADLINE_S) -> None:
-        self.piece_deadline_s = piece_deadline_s
-        self._most = most
-        self._of_one = Counter[str]()
+    def __init__(self, limit: int = MAX_UPLOADS, progress_timeout_s: float = PROGRESS_TIMEOUT_S) -> None:
+        self.progress_timeout_s = progress_timeout_s
+        self._limit = limit
+        self._per_account = Counter[str]()
         self._shared = 0
 
     async def run(
@@ -49,22 +49,22 @@ class Uploads:
             ClientDisconnect: the client is gone.
         """
         shares = principal.node is None
-        if self._of_one[principal.account] >= (most := MAX_OF_ONE if shares else MAX_OF_A_NODE):
-            raise TooManyRequestsError(f"you send {most} artifacts already; wait for one", _LATER_S)
-        if shares and self._shared >= self._most:
+        if self._per_account[principal.account] >= (limit := MAX_PER_PRINCIPAL if shares else MAX_PER_NODE):
+            raise TooManyRequestsError(f"you send {limit} artifacts already; wait for one", _LATER_S)
+        if shares and self._shared >= self._limit:
             raise UnavailableError("too many uploads are under way already; try again later")
-        self._of_one[principal.account] += 1
+        self._per_account[principal.account] += 1
         self._shared += shares
         try:
             own_thread = anyio.CapacityLimiter(1)
-            return await anyio.to_thread.run_sync(work, self._pieces(request), limiter=own_thread)
+            return await anyio.to_thread.run_sync(work, self._read_chunks(request), limiter=own_thread)
         finally:
-            self._of_one[principal.account] -= 1
+            self._per_account[principal.account] -= 1
             self._shared -= shares
 
-    def _pieces(self, request: Request) -> Iterator[bytes]:
+    def _read_chunks(self, request: Request) -> Iterator[bytes]:
         """The body, read from a worker thread."""
-        body = _Body(request, self.piece_deadline_s)
+        body = _Body(request, self.progress_timeout_s)
         while chunk := anyio.from_thread.run(body.next_chunk):
             yield chunk
 
@@ -72,9 +72,9 @@ class Uploads:
 class _Body:
     """A request's body in chunks that are large enough to be worth a change of threads."""
 
-    def __init__(self, request: Request, piece_deadline_s: float) -> None:
+    def __init__(self, request: Request, progress_timeout_s: float) -> None:
         self._stream = request.stream()
-        self._piece_deadline_s = piece_deadline_s
+        self._progress_timeout_s = progress_timeout_s
         self._failure: Exception | None = None
 
     async def next_chunk(self) -> bytes:
@@ -83,7 +83,7 @@ class _Body:
             raise self._failure
         chunk = bytearray()
         try:
-            while len(chunk) < CHUNK_BYTES and await self._read_piece(chunk):
+            while len(chunk) < CHUNK_BYTES and await self._read_more(chunk):
                 pass
         except (RequestTimeoutError, ClientDisconnect) as error:
             if not chunk:
@@ -91,17 +91,19 @@ class _Body:
             self._failure = error
         return bytes(chunk)
 
-    async def _read_piece(self, chunk: bytearray) -> bool:
+    async def _read_more(self, chunk: bytearray) -> bool:
         """Add a piece to the chunk; False at the end of the body."""
-        enough = len(chunk) + PIECE_BYTES
+        enough = len(chunk) + MIN_PROGRESS_BYTES
         try:
-            with anyio.fail_after(self._piece_deadline_s):
+            with anyio.fail_after(self._progress_timeout_s):
                 while len(chunk) < enough:
                     received = await anext(self._stream, None)
                     if received is None:
                         return False
                     chunk += received
         except TimeoutError as error:
-            message = f"{PIECE_BYTES} bytes of the body did not come within {self._piece_deadline_s:.0f} s"
+            message = (
+                f"{MIN_PROGRESS_BYTES} bytes of the body did not come within {self._progress_timeout_s:.0f} s"
+            )
             raise RequestTimeoutError(message) from error
         return True

@@ -22,7 +22,7 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access.audit_context import NO_ROLE
 
 _EARLY_PARTS = 4
-_STRANGERS_WAIT_S = 24 * 3600
+_ANONYMOUS_WAIT_S = 24 * 3600
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class AuditAnchoring:
         with self.database.read() as unit:
             last = unit[AuditRepository].last_epoch()
             if last is not None and not _is_anchored(unit, last):
-                return self._ask_again(last, now_unix_s)
+                return self._retry(last, now_unix_s)
             epoch = self._due(unit, last, now_unix_s)
         if epoch is None:
             return None
@@ -68,12 +68,12 @@ class AuditAnchoring:
         is_full = newest - first + 1 >= self.epoch_rows
         if is_full and (last is None or now_unix_s >= last.closed_unix_s + self.epoch_s // _EARLY_PARTS):
             return True
-        if now_unix_s >= next(unit[AuditRepository].rows(first, first)).time_unix_s + _STRANGERS_WAIT_S:
+        if now_unix_s >= next(unit[AuditRepository].rows(first, first)).time_unix_s + _ANONYMOUS_WAIT_S:
             return True
-        known = unit[AuditRepository].first_not_in(NO_ROLE, first)
+        known = unit[AuditRepository].first_with_other_role(NO_ROLE, first)
         return known is not None and now_unix_s >= known.time_unix_s + self.epoch_s
 
-    def _ask_again(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
+    def _retry(self, epoch: AuditEpoch, now_unix_s: int) -> Intent | None:
         with self.database.write() as unit:
             intent = unit[OutboxRepository].by_key(anchor_key(epoch))
             if intent is not None and is_retry_due(intent, now_unix_s):

@@ -5,25 +5,25 @@ from collections.abc import Generator
 from sqlalchemy import func, select
 
 from contracts.audit.log import AuditRow
-from orchestrator.audit.tables import AuditRowRow
+from orchestrator.audit.tables import AuditLogRow
 from orchestrator.database import Database, UnitOfWork
 
 MEDIA_TYPE = "application/x-ndjson"
-_PIECE_ROWS = 500
+_CHUNK_ROWS = 500
 
 
 def last_row_number(unit: UnitOfWork) -> int:
     """The newest row's number; 0 in an empty log."""
-    return unit.scalar(select(func.max(AuditRowRow.number))) or 0
+    return unit.scalar(select(func.max(AuditLogRow.number))) or 0
 
 
-def log_pieces(database: Database, last: int | None = None) -> Generator[bytes]:
+def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
     """The rows up to a number, or up to the newest. No unit is open while a slow reader is waited for."""
     if last is None:
         with database.read() as unit:
             last = last_row_number(unit)
-    query = select(AuditRowRow.__table__).order_by(AuditRowRow.number).limit(_PIECE_ROWS)
-    query = rest = query.where(AuditRowRow.number <= last)
+    query = select(AuditLogRow.__table__).order_by(AuditLogRow.number).limit(_CHUNK_ROWS)
+    query = rest = query.where(AuditLogRow.number <= last)
     while True:
         with database.read() as unit:
             rows = unit.execute(rest).mappings().all()
@@ -31,4 +31,4 @@ def log_pieces(database: Database, last: int | None = None) -> Generator[bytes]:
             return
         # As they are, not checked: the verifier says what is wrong with a row.
         yield "".join(f"{AuditRow.model_construct(**row).line()}\n" for row in rows).encode()
-        rest = query.where(AuditRowRow.number > rows[-1]["number"])
+        rest = query.where(AuditLogRow.number > rows[-1]["number"])

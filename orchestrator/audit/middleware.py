@@ -53,23 +53,23 @@ class AuditMiddleware:
                 await self._record(request, message["status"])
             await send(message)
 
-        with audit_as(request.attempt):
+        with audit_as(request.context):
             await self._app(scope, request.receive, send_and_record)
 
     async def _record(self, request: "_Request", status: int) -> None:
         if not request.is_refused(status):
             return
-        attempt = request.attempt
-        if attempt.reason is None:
-            attempt.reason = HTTPStatus(status).phrase.lower().replace(" ", "_")
-        await run_in_threadpool(self._audit.refuse, attempt)
+        context = request.context
+        if context.reason is None:
+            context.reason = HTTPStatus(status).phrase.lower().replace(" ", "_")
+        await run_in_threadpool(self._audit.record_refusal, context)
 
 
 class _Request:
     """What the log wants to know of a request; the router fills the scope in while the request is handled."""
 
     def __init__(self, scope: Scope, receive: Receive, keeps_body: bool) -> None:
-        self.attempt = AuditContext(self.action, account=_network(scope))
+        self.context = AuditContext(self.action, account=_network(scope))
         self._scope = scope
         self._receive = receive
         self._may_change = scope["method"] not in _READING
@@ -105,17 +105,17 @@ class _Request:
         """What is asked for."""
         path: Mapping[str, Any] = self._scope.get("path_params", {})
         # What a stranger sent is not parsed.
-        said = {} if self.attempt.is_anonymous else self._said()
+        fields = {} if self.context.is_anonymous else self._parse_subject()
         return AuditAction(
             get_operation_id(self._scope),
             correlation_id() or "none",
             body_digest=self._body_digest(),
-            task=_number(path.get("task", said.get("task"))),
-            round=_number(path.get("round_number", said.get("round"))),
-            node=_address(path.get("node", said.get("node"))),
+            task=_number(path.get("task", fields.get("task"))),
+            round=_number(path.get("round_number", fields.get("round"))),
+            node=_address(path.get("node", fields.get("node"))),
         )
 
-    def _said(self) -> Mapping[str, Any]:
+    def _parse_subject(self) -> Mapping[str, Any]:
         """The body's own fields, or its message's. A page says itself what its form is about."""
         if not self._scope["path"].startswith(_API_PREFIX):
             about: Mapping[str, Any] = self._scope.get("state", {}).get("about", {})

@@ -7,7 +7,7 @@ from sqlalchemy import ColumnElement, or_, select
 from sqlalchemy.orm import Session
 
 from contracts.audit.log import AuditEntry, AuditRow
-from orchestrator.audit.tables import AuditEpoch, AuditRowRow
+from orchestrator.audit.tables import AuditEpoch, AuditLogRow
 from orchestrator.database import Repository
 from orchestrator.web.access.permissions import ALLOWED, OPEN_OPERATIONS
 
@@ -31,9 +31,9 @@ class AuditFilter:
     since_unix_s: int | None = None
     until_unix_s: int | None = None
     text: str | None = None
-    operations_of_text: tuple[str, ...] = ()
-    nodes_of_text: tuple[str, ...] = ()
-    tasks_of_text: tuple[int, ...] = ()
+    matching_operations: tuple[str, ...] = ()
+    matching_nodes: tuple[str, ...] = ()
+    matching_tasks: tuple[int, ...] = ()
     is_newest_first: bool = False
 
 
@@ -51,36 +51,36 @@ class AuditRepository(Repository):
         """Write the next row; whoever else writes waits until this unit has ended."""
         # Nobody else can have written after a row of this unit's own.
         row = AuditRow.after(self._appended or self.last(), entry)
-        self._session.add(AuditRowRow(**row.model_dump()))
+        self._session.add(AuditLogRow(**row.model_dump()))
         self._appended = row
         return row
 
     def last(self) -> AuditRow | None:
         """The newest row; None in an empty log."""
-        row = self._session.scalar(select(AuditRowRow).order_by(AuditRowRow.number.desc()).limit(1))
+        row = self._session.scalar(select(AuditLogRow).order_by(AuditLogRow.number.desc()).limit(1))
         return None if row is None else _audit_row(row)
 
-    def search(self, after: int, until: int, limit: int, wanted: AuditFilter = _ANY) -> list[AuditRow]:
+    def search(self, after: int, until: int, limit: int, filters: AuditFilter = _ANY) -> list[AuditRow]:
         """The wanted rows after a number and up to another, from the end that is wanted first."""
-        number, time = AuditRowRow.number, AuditRowRow.time_unix_s
+        number, time = AuditLogRow.number, AuditLogRow.time_unix_s
         exact = {
-            name: getattr(wanted, name)
+            name: getattr(filters, name)
             for name in ("principal", "role", "operation", "outcome", "task", "node")
         }
-        query = select(AuditRowRow).filter_by(
+        query = select(AuditLogRow).filter_by(
             **{name: is_so for name, is_so in exact.items() if is_so is not None}
         )
         query = query.where(number > after, number <= until)
-        if wanted.since_unix_s is not None:
-            query = query.where(time >= wanted.since_unix_s)
-        if wanted.until_unix_s is not None:
-            query = query.where(time < wanted.until_unix_s)
-        if wanted.text is not None:
-            query = query.where(self._has_text(wanted.text, wanted))
-        query = query.order_by(number.desc() if wanted.is_newest_first else number).limit(limit)
+        if filters.since_unix_s is not None:
+            query = query.where(time >= filters.since_unix_s)
+        if filters.until_unix_s is not None:
+            query = query.where(time < filters.until_unix_s)
+        if filters.text is not None:
+            query = query.where(self._has_text(filters.text, filters))
+        query = query.order_by(number.desc() if filters.is_newest_first else number).limit(limit)
         return list(map(_audit_row, self._session.scalars(query)))
 
-    def _has_text(self, text: str, wanted: AuditFilter) -> ColumnElement[bool]:
+    def _has_text(self, text: str, filters: AuditFilter) -> ColumnElement[bool]:
         # SQLite's LIKE does not tell capitals apart; lower() of each value would take three times as long.
         is_sqlite = self._session.get_bind().dialect.name == "sqlite"
         pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_") + "%"
@@ -89,38 +89,38 @@ class AuditRepository(Repository):
         part = text.lower().replace(" ", "_")
         operations = (each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower())
         named = (
-            AuditRowRow.operation.in_((text, *operations, *wanted.operations_of_text)),
-            *([AuditRowRow.node.in_(wanted.nodes_of_text)] if wanted.nodes_of_text else []),
-            *([AuditRowRow.task.in_(wanted.tasks_of_text)] if wanted.tasks_of_text else []),
+            AuditLogRow.operation.in_((text, *operations, *filters.matching_operations)),
+            *([AuditLogRow.node.in_(filters.matching_nodes)] if filters.matching_nodes else []),
+            *([AuditLogRow.task.in_(filters.matching_tasks)] if filters.matching_tasks else []),
         )
-        columns = (AuditRowRow.principal, AuditRowRow.reason)
+        columns = (AuditLogRow.principal, AuditLogRow.reason)
         parts = ((column.like if is_sqlite else column.ilike)(pattern, escape="/") for column in columns)
-        return or_(*parts, AuditRowRow.correlation_id == text, *named)
+        return or_(*parts, AuditLogRow.correlation_id == text, *named)
 
-    def tells_of(self, operation: str, body_digest: str) -> bool:
+    def has_entry(self, operation: str, body_digest: str) -> bool:
         """Whether a row says that an operation with that body was done."""
-        query = select(AuditRowRow.number).where(
-            AuditRowRow.body_digest == body_digest,
-            AuditRowRow.operation == operation,
-            AuditRowRow.outcome == "done",
+        query = select(AuditLogRow.number).where(
+            AuditLogRow.body_digest == body_digest,
+            AuditLogRow.operation == operation,
+            AuditLogRow.outcome == "done",
         )
         return self._session.scalar(query.limit(1)) is not None
 
     def rows(self, first: int, last: int) -> Iterator[AuditRow]:
         """The rows from one number to another, oldest first, not all in memory at once."""
         query = (
-            select(AuditRowRow)
-            .where(AuditRowRow.number >= first, AuditRowRow.number <= last)
-            .order_by(AuditRowRow.number)
+            select(AuditLogRow)
+            .where(AuditLogRow.number >= first, AuditLogRow.number <= last)
+            .order_by(AuditLogRow.number)
             .execution_options(yield_per=_BATCH_ROWS)
         )
         for row in self._session.scalars(query):
             yield _audit_row(row)
 
-    def first_not_in(self, role: str, number: int) -> AuditRow | None:
+    def first_with_other_role(self, role: str, number: int) -> AuditRow | None:
         """The first row from a number on that is by somebody in another role."""
-        query = select(AuditRowRow).where(AuditRowRow.number >= number, AuditRowRow.role != role)
-        row = self._session.scalar(query.order_by(AuditRowRow.number).limit(1))
+        query = select(AuditLogRow).where(AuditLogRow.number >= number, AuditLogRow.role != role)
+        row = self._session.scalar(query.order_by(AuditLogRow.number).limit(1))
         return None if row is None else _audit_row(row)
 
     def last_epoch(self) -> AuditEpoch | None:
@@ -128,6 +128,6 @@ class AuditRepository(Repository):
         return self._session.scalar(select(AuditEpoch).order_by(AuditEpoch.first.desc()).limit(1))
 
 
-def _audit_row(row: AuditRowRow) -> AuditRow:
+def _audit_row(row: AuditLogRow) -> AuditRow:
     # Read as it is: what somebody made of the table by hand must come to light, not fail on the way.
     return AuditRow.model_construct(**{name: getattr(row, name) for name in AuditRow.model_fields})

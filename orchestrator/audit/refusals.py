@@ -24,12 +24,12 @@ from orchestrator.database import Database, UnitOfWork
 WINDOW_S = 3600
 """How long repetitions are counted before a row tells how many there were."""
 
-MAX_TOLD_APART = 100
+MAX_DISTINCT_REFUSALS = 100
 """Refusals of one account in a window whose name, task, round and node are told apart."""
 
 _WRITE_EVERY_S = 1.0
 _MAX_REMEMBERED = 1000
-_MAX_AT_A_TIME = 500
+_MAX_BATCH_SIZE = 500
 
 
 @dataclass(frozen=True)
@@ -69,7 +69,7 @@ class RefusalLog:
         """
         shared = without_subject(entry) if account is None else entry
         account = account or entry.principal
-        kind = kind_of(shared)
+        kind = hash_refusal_kind(shared)
         with self._lock:
             known = self._waiting.get(kind)
             if known is None or known.count == 0:
@@ -77,8 +77,8 @@ class RefusalLog:
             else:
                 self._waiting[kind] = replace(known, count=known.count + 1)
             self._kinds[account] += known is None
-            is_told_at_once = known is None and self._kinds[account] <= MAX_TOLD_APART
-            if not is_told_at_once and self.monotonic_s() < self._write_again_s:
+            is_urgent = known is None and self._kinds[account] <= MAX_DISTINCT_REFUSALS
+            if not is_urgent and self.monotonic_s() < self._write_again_s:
                 return
         self.flush()
 
@@ -107,7 +107,7 @@ def write_counts(database: Database, now_unix_s: int) -> None:
         if unit.scalar(over.limit(1)) is None:
             return
     with database.write() as unit:
-        for counted in unit.scalars(over.limit(_MAX_AT_A_TIME)).all():
+        for counted in unit.scalars(over.limit(_MAX_BATCH_SIZE)).all():
             unit.delete(counted)
             if counted.more:
                 first = AuditEntry.model_validate(counted.entry)
@@ -118,13 +118,17 @@ def write_counts(database: Database, now_unix_s: int) -> None:
 
 def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
     shared, account = refused.shared, refused.account
-    counted = unit.get(RefusalCount, kind_of(shared))
-    if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MAX_TOLD_APART:
+    counted = unit.get(RefusalCount, hash_refusal_kind(shared))
+    if counted is None and unit.count(RefusalCount, RefusalCount.account == account) >= MAX_DISTINCT_REFUSALS:
         shared = without_subject(shared).model_copy(update={"principal": account})
-        counted = unit.get(RefusalCount, kind_of(shared))
+        counted = unit.get(RefusalCount, hash_refusal_kind(shared))
     if counted is None:
         unit[AuditRepository].append(refused.entry)
-        unit.add(RefusalCount(kind_of(shared), account, shared.model_dump(), refused.count - 1, now_unix_s))
+        unit.add(
+            RefusalCount(
+                hash_refusal_kind(shared), account, shared.model_dump(), refused.count - 1, now_unix_s
+            )
+        )
     else:
         counted.more += refused.count
 
@@ -134,10 +138,10 @@ def without_subject(entry: AuditEntry) -> AuditEntry:
     return entry.model_copy(update={"task": None, "round": None, "node": None})
 
 
-def kind_of(entry: AuditEntry) -> str:
+def hash_refusal_kind(entry: AuditEntry) -> str:
     """What all refusals of a kind have in common, in 64 characters."""
-    said = (
+    fields = (
         *(entry.principal, entry.role, entry.operation, entry.reason),
         *(entry.task, entry.round, entry.node),
     )
-    return hashlib.sha256(json.dumps(said).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(fields).encode()).hexdigest()

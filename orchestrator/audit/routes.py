@@ -12,7 +12,7 @@ from contracts.audit.log import AuditOutcome, AuditRow
 from contracts.protocol.messages import Address
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import page_of_log
+from orchestrator.audit.service import search_log
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import NoNullBytes
 from orchestrator.web.pagination import Listing, PagingOfRequest
@@ -27,7 +27,7 @@ Text = Annotated[
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
 Node = Annotated[Address | None, Query(description="only rows about this node")]
 Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="unix seconds; until is the first left out")]
-Words = Annotated[
+SearchText = Annotated[
     Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
 ]
@@ -48,16 +48,16 @@ def list_audit_rows(
     role: Text = None,
     since: Time = None,
     until: Time = None,
-    text: Words = None,
+    text: SearchText = None,
     first: Order = "oldest",
 ) -> ListPage[AuditRow]:
     """Rows of the audit log; only those of a principal, a time, a word and so on, if wanted."""
-    wanted = AuditFilter(
+    filters = AuditFilter(
         principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
     )
-    listing = Listing(f"audit rows {_short_digest(wanted)}", (int,))
+    listing = Listing(f"audit rows {_short_digest(filters)}", (int,))
     with services.database.read() as unit:
-        return listing.to_response(page_of_log(unit, paging.after(listing), paging.limit, wanted))
+        return listing.to_response(search_log(unit, paging.after(listing), paging.limit, filters))
 
 
 @router.get("/state")
@@ -69,9 +69,9 @@ def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
 def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
     """Have the worker read the whole log again."""
-    return services[AuditSelfCheck].begin_anew()
+    return services[AuditSelfCheck].restart()
 
 
-def _short_digest(wanted: AuditFilter) -> str:
+def _short_digest(filters: AuditFilter) -> str:
     """A few letters that stand for a filter: its texts may be long."""
-    return sha256(repr(wanted).encode()).hexdigest()[:16]
+    return sha256(repr(filters).encode()).hexdigest()[:16]

@@ -40,7 +40,7 @@ class AuditSelfCheck:
         with self.database.read() as unit:
             before = _stored(unit)
             is_due = now_unix_s >= before.begun_unix_s + DAY_S
-            check = _anew(before, now_unix_s) if is_due else replace(before)
+            check = _restarted(before, now_unix_s) if is_due else replace(before)
             if check.fault is None:
                 _advance(unit, check)
         if check != before:
@@ -49,10 +49,10 @@ class AuditSelfCheck:
                 if _stored(unit) == before:
                     _store(unit, replace(check, checked_unix_s=now_unix_s))
 
-    def begin_anew(self) -> AuditStateResponse:
+    def restart(self) -> AuditStateResponse:
         """Have the worker begin at the first row."""
         with self.database.write() as unit:
-            _store(unit, _anew(_stored(unit), self.clock.now_unix_s()))
+            _store(unit, _restarted(_stored(unit), self.clock.now_unix_s()))
             unit.note_change()
         return self.state()
 
@@ -81,7 +81,7 @@ def _store(unit: UnitOfWork, check: AuditCheck) -> None:
     unit.add(check)
 
 
-def _anew(before: AuditCheck, now_unix_s: int) -> AuditCheck:
+def _restarted(before: AuditCheck, now_unix_s: int) -> AuditCheck:
     return AuditCheck(begun_unix_s=now_unix_s, known_row=before.known_row, known_hash=before.known_hash)
 
 

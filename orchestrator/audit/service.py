@@ -10,7 +10,7 @@ from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import RefusalLog
-from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_changes_within
+from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_change_quota
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pagination import Key, Page
@@ -29,14 +29,14 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
 
     A unit that several requests share calls it after each, in that request's context.
     """
-    attempt = current_audit_context.get()
-    if attempt is not None and unit.take_changes():
-        entry = attempt.entry("done", now_unix_s)
-        if attempt.role in MAX_CHANGES:
-            usage = unit[UsageRepository].today(attempt.account, now_unix_s)
+    context = current_audit_context.get()
+    if context is not None and unit.take_changes():
+        entry = context.entry("done", now_unix_s)
+        if context.role in MAX_CHANGES:
+            usage = unit[UsageRepository].today(context.account, now_unix_s)
             usage.changes += 1
             if entry.operation not in REVOCATION_OPERATIONS:
-                require_changes_within(usage.changes, attempt.role, now_unix_s)
+                require_change_quota(usage.changes, context.role, now_unix_s)
         unit[AuditRepository].append(entry)
 
 
@@ -68,14 +68,14 @@ class AuditService:
     clock: Clock
     refusals: RefusalLog
 
-    def refuse(self, attempt: AuditContext) -> None:
+    def record_refusal(self, context: AuditContext) -> None:
         """Record a refusal; the caller is refused all the same when the log cannot be written.
 
         What a stranger says that a request is about would make every refusal another kind.
         """
-        entry = attempt.entry("refused", self.clock.now_unix_s())
+        entry = context.entry("refused", self.clock.now_unix_s())
         try:
-            self.refusals.record(entry, None if attempt.is_anonymous else attempt.account)
+            self.refusals.record(entry, None if context.is_anonymous else context.account)
         except OrchestratorError as error:
             logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
 
@@ -87,11 +87,11 @@ class AuditService:
             logger.error("the last refusals are not in the audit log: %s", error)
 
 
-def page_of_log(unit: UnitOfWork, after: Key | None, limit: int, wanted: AuditFilter) -> Page[AuditRow]:
+def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFilter) -> Page[AuditRow]:
     """The rows that are wanted. A page may have few or none, and others follow."""
     newest = unit[AuditRepository].last()
     last = 0 if newest is None else newest.number
-    if wanted.is_newest_first:
+    if filters.is_newest_first:
         until = last if after is None else min(last, int(after[0]) - 1)
         begin = max(0, until - MAX_SEARCHED)
         rest = (begin + 1,) if begin else None
@@ -99,7 +99,7 @@ def page_of_log(unit: UnitOfWork, after: Key | None, limit: int, wanted: AuditFi
         begin = 0 if after is None else int(after[0])
         until = min(begin + MAX_SEARCHED, MAX_SAFE_INTEGER)
         rest = (until,) if last > until else None
-    found = unit[AuditRepository].search(begin, until, limit + 1, wanted)
+    found = unit[AuditRepository].search(begin, until, limit + 1, filters)
     page = Page.from_rows(found, limit, lambda row: (row.number,))
     return Page(page.items, page.next_key or rest)
 

@@ -10,7 +10,7 @@ from orchestrator.database.base import Address, Base, DigestText, Record
 _ShortText = String(200)
 
 
-class AuditRowRow(Base):
+class AuditLogRow(Base):
     """A row of the audit log, as ``contracts.audit.log.AuditRow`` has it."""
 
     __tablename__ = "audit_log"

@@ -39,13 +39,13 @@ class UsageRepository(Repository):
         return row
 
 
-def require_within(used: int, most: int | None, what: str, now_unix_s: int) -> None:
+def require_within_quota(used: int, limit: int | None, what: str, now_unix_s: int) -> None:
     """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequestsError."""
-    if most is not None and used > most:
-        message = f"you may {what.format(f'{most:,}')} in a day"
+    if limit is not None and used > limit:
+        message = f"you may {what.format(f'{limit:,}')} in a day"
         raise TooManyRequestsError(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")
 
 
-def require_changes_within(changes: int, role: str, now_unix_s: int) -> None:
+def require_change_quota(changes: int, role: str, now_unix_s: int) -> None:
     """The same for a role's changes."""
-    require_within(changes, MAX_CHANGES.get(role), "change {} things", now_unix_s)
+    require_within_quota(changes, MAX_CHANGES.get(role), "change {} things", now_unix_s)

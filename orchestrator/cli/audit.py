@@ -124,12 +124,12 @@ def _read_rows(
 
 def _write_log(file: BinaryIO, url: str | None, token_file: Path | None, from_database: bool) -> None:
     if from_database:
-        from orchestrator.audit.export import log_pieces
+        from orchestrator.audit.export import stream_log
         from orchestrator.composition import open_database
 
         settings = load_hub_settings()
         with as_hub_user(settings), closing(open_database(settings)) as database:
-            file.writelines(log_pieces(database))
+            file.writelines(stream_log(database))
     elif url is None and load_local_settings() is None:
         raise bad_input(
             "no audit log given: pass a file, --from-database, or --url and --token-file", "no_log"

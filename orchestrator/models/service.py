@@ -19,7 +19,7 @@ from contracts.api.models import (
 from contracts.protocol.settlement import Standing
 from contracts.task.adapter import Lora
 from contracts.task.data import get_strata
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
@@ -100,7 +100,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
     state = _final_round(unit, digest)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
-    spec, results = stored_spec(artifacts, terms.spec_digest), evaluations.list_results(digest)
+    spec, results = load_spec(artifacts, terms.spec_digest), evaluations.list_results(digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
     return ModelCardResponse(
         model=_model_views(

@@ -85,4 +85,4 @@ def create_grant(
     caller: Caller,
 ) -> GrantResponse:
     """Create a token with which a drawn node transfers the round's artifacts, and revoke its previous one."""
-    return services[ArtifactService].grants.give(task, round_number, request.node, caller)
+    return services[ArtifactService].grants.create(task, round_number, request.node, caller)

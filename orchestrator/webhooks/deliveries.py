@@ -24,15 +24,15 @@ from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease.service import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
-from orchestrator.webhooks.ports import WebhookFailed, WebhookReceivers
+from orchestrator.webhooks.ports import WebhookDeliveryError, WebhookReceivers
 from orchestrator.webhooks.service import MAX_SUBSCRIPTIONS, WebhookKey
-from orchestrator.webhooks.tables import LONGEST_ERROR, TRIED, Delivery, Subscription
+from orchestrator.webhooks.tables import MAX_ERROR_LENGTH, TEST_EVENT, Delivery, Subscription
 
 MAX_ATTEMPTS = 10
-_FIRST_PAUSE_S = 5
-_LONGEST_PAUSE_S = 6 * 3600
+_INITIAL_BACKOFF_S = 5
+_MAX_BACKOFF_S = 6 * 3600
 _EVENTS_AT_ONCE = 200
-_MAX_OF_ONE = 4
+_MAX_PER_SUBSCRIPTION = 4
 """Deliveries of a subscription at a time; none waits for the receiver of another subscription."""
 DELIVERIES_KEPT_S = 30 * 24 * 3600
 CLAIM_S = 120
@@ -56,7 +56,7 @@ class WebhookDeliveries:
     key: WebhookKey
     clock: Clock
     _threads: ThreadPoolExecutor = field(
-        default_factory=lambda: ThreadPoolExecutor(_MAX_OF_ONE * MAX_SUBSCRIPTIONS, "webhook")
+        default_factory=lambda: ThreadPoolExecutor(_MAX_PER_SUBSCRIPTION * MAX_SUBSCRIPTIONS, "webhook")
     )
     _busy: dict[Future[None], int] = field(default_factory=dict)
     """The subscription of each delivery that is under way."""
@@ -98,11 +98,11 @@ class WebhookDeliveries:
                 now_unix_s = self.clock.now_unix_s()
                 for event in unit[StreamRepository].after(current.after_event, _EVENTS_AT_ONCE):
                     current.after_event = event.id
-                    told = event.announcement
+                    announcement = event.announcement
                     if (
-                        told.facts["webhook"] == current.id
-                        if told.kind == TRIED
-                        else current.wants(told.kind)
+                        announcement.facts["webhook"] == current.id
+                        if announcement.kind == TEST_EVENT
+                        else current.wants(announcement.kind)
                     ):
                         unit.add(Delivery(current.id, event.id, now_unix_s, now_unix_s))
 
@@ -139,21 +139,21 @@ class WebhookDeliveries:
             if tried is None or tried != delivery:
                 return
             tried.changed_unix_s, tried.response_status = now_unix_s, response_status
-            tried.error = None if error is None else error[:LONGEST_ERROR]
+            tried.error = None if error is None else error[:MAX_ERROR_LENGTH]
             if error is None:
                 tried.status = DeliveryStatus.DELIVERED
             elif tried.attempts >= MAX_ATTEMPTS:
                 tried.status = DeliveryStatus.DEAD
                 logger.warning("webhook %d: %s is dead: %s", subscription.id, tried.message_id, error)
             else:
-                tried.next_unix_s = now_unix_s + pause_s(tried.attempts)
+                tried.next_unix_s = now_unix_s + backoff_s(tried.attempts)
                 logger.info("webhook %d: %s failed: %s", subscription.id, tried.message_id, error)
 
     def _post(
         self, delivery: Delivery, subscription: Subscription, event: StreamEvent
     ) -> tuple[int | None, str | None]:
         """The receiver's status, and why that is no delivery (None when it is one)."""
-        body = payload(event)
+        body = build_payload(event)
         sent_at = datetime.fromtimestamp(self.clock.now_unix_s(), UTC)
         signer = Webhook(self.key.secret(subscription.salt))
         headers = {
@@ -165,7 +165,7 @@ class WebhookDeliveries:
         }
         try:
             status = self.receivers.post(subscription.url, body.encode(), headers)
-        except (WebhookRefusedError, WebhookFailed) as error:
+        except (WebhookRefusedError, WebhookDeliveryError) as error:
             return None, str(error)
         if 200 <= status < 300:
             return status, None
@@ -174,13 +174,13 @@ class WebhookDeliveries:
 
 def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
     """The pending delivery whose time came first, of a subscription that has a place for it."""
-    full = [subscription for subscription, count in under_way.items() if count >= _MAX_OF_ONE]
+    full = [subscription for subscription, count in under_way.items() if count >= _MAX_PER_SUBSCRIPTION]
     pending = select(Delivery).filter_by(status=DeliveryStatus.PENDING)
     due = pending.where(Delivery.next_unix_s <= now_unix_s, Delivery.subscription.not_in(full))
     return unit.scalar(due.order_by(Delivery.next_unix_s, Delivery.id).limit(1))
 
 
-def payload(event: StreamEvent) -> str:
+def build_payload(event: StreamEvent) -> str:
     """What a receiver gets: the standard's type, timestamp and data."""
     announcement = event.announcement
     timestamp = datetime.fromtimestamp(event.created_unix_s, UTC).isoformat().replace("+00:00", "Z")
@@ -194,7 +194,7 @@ def payload(event: StreamEvent) -> str:
     return json.dumps({"type": announcement.kind, "timestamp": timestamp, "data": data})
 
 
-def pause_s(attempts: int) -> int:
+def backoff_s(attempts: int) -> int:
     """How long to wait after so many attempts: 5 s, then four times longer each time, at most 6 hours."""
     # The exponent is bounded first, so that no number grows without need.
-    return int(min(_FIRST_PAUSE_S * 4 ** min(attempts - 1, 10), _LONGEST_PAUSE_S))
+    return int(min(_INITIAL_BACKOFF_S * 4 ** min(attempts - 1, 10), _MAX_BACKOFF_S))

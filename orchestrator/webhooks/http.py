@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 from collegium.http.ca_bundle import CaBundleError, load_ssl_context
 from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.webhooks.addresses import Address, is_public, resolve
-from orchestrator.webhooks.ports import WebhookFailed
+from orchestrator.webhooks.ports import WebhookDeliveryError
 
 # Imported when it is used: the API starts faster, and most hubs have few webhooks or none.
 if TYPE_CHECKING:
     import httpx
 
-_LONGEST_URL = 2000
+_MAX_URL_LENGTH = 2000
 _PORTS = {"https": 443, "http": 80}
 
 Resolve = Callable[[str, int], list[Address]]
@@ -29,9 +29,9 @@ Resolve = Callable[[str, int], list[Address]]
 class HttpReceivers:
     """``WebhookReceivers`` over HTTP; ``development`` allows plain HTTP and this machine."""
 
-    def __init__(self, development: bool, deadline_s: float = 10.0, resolve: Resolve = resolve) -> None:
+    def __init__(self, development: bool, timeout_s: float = 10.0, resolve: Resolve = resolve) -> None:
         self._development = development
-        self._deadline_s = deadline_s
+        self._timeout_s = timeout_s
         self._resolve = resolve
 
     def check(self, url: str) -> None:
@@ -43,7 +43,7 @@ class HttpReceivers:
 
         Raises:
             WebhookRefused: it may not go there (any more).
-            WebhookFailed: there was no answer, or not in time.
+            WebhookDeliveryError: there was no answer, or not in time.
         """
         return asyncio.run(self._post(url, body, headers))
 
@@ -52,13 +52,13 @@ class HttpReceivers:
 
         try:
             # One deadline for everything: a receiver that trickles would otherwise hold us for ever.
-            async with asyncio.timeout(self._deadline_s):
+            async with asyncio.timeout(self._timeout_s):
                 parsed, address = await asyncio.to_thread(self._target, url)
                 return await self._send(parsed, address, body, headers)
         except TimeoutError as error:
-            raise WebhookFailed(f"no answer within {self._deadline_s:.0f} s") from error
+            raise WebhookDeliveryError(f"no answer within {self._timeout_s:.0f} s") from error
         except (httpx.HTTPError, CaBundleError) as error:
-            raise WebhookFailed(f"{type(error).__name__}: {error}") from error
+            raise WebhookDeliveryError(f"{type(error).__name__}: {error}") from error
 
     async def _send(self, url: "httpx.URL", address: Address, body: bytes, headers: Mapping[str, str]) -> int:
         import httpx
@@ -67,14 +67,14 @@ class HttpReceivers:
         # The connection goes to the address, the handshake and the certificate are about the name.
         extensions = {"sni_hostname": url.raw_host.decode("ascii")}
         async with httpx.AsyncClient(
-            verify=load_ssl_context(), trust_env=False, follow_redirects=False, timeout=self._deadline_s
+            verify=load_ssl_context(), trust_env=False, follow_redirects=False, timeout=self._timeout_s
         ) as client:
             request = client.build_request(
                 "POST", url.copy_with(host=str(address)), content=body, headers=sent, extensions=extensions
             )
-            answer = await client.send(request, stream=True)
-            await answer.aclose()
-            return answer.status_code
+            response = await client.send(request, stream=True)
+            await response.aclose()
+            return response.status_code
 
     def _target(self, text: str) -> "tuple[httpx.URL, Address]":
         url = self._parsed(text)
@@ -92,13 +92,15 @@ class HttpReceivers:
         import httpx
 
         schemes = ("https", "http") if self._development else ("https",)
-        if len(text) > _LONGEST_URL or not text.isascii() or not text.isprintable() or " " in text:
-            raise WebhookRefusedError(f"the address is not a URL of at most {_LONGEST_URL} ASCII characters")
+        if len(text) > _MAX_URL_LENGTH or not text.isascii() or not text.isprintable() or " " in text:
+            raise WebhookRefusedError(
+                f"the address is not a URL of at most {_MAX_URL_LENGTH} ASCII characters"
+            )
         try:
             url, strict = httpx.URL(text), urlsplit(text)
-            usual = _PORTS.get(url.scheme)
+            default_port = _PORTS.get(url.scheme)
             host = url.raw_host.decode("ascii")
-            differs = strict.hostname != host or (strict.port or usual) != (url.port or usual)
+            differs = strict.hostname != host or (strict.port or default_port) != (url.port or default_port)
         except (httpx.InvalidURL, ValueError) as error:
             raise WebhookRefusedError("the address is not a URL") from error
         if url.scheme not in schemes:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 
-class WebhookFailed(Exception):
+class WebhookDeliveryError(Exception):
     """A receiver did not answer; the message says why."""
 
 
@@ -19,5 +19,5 @@ class WebhookReceivers(Protocol):
 
         Raises:
             WebhookRefused: it may not go there (any more).
-            WebhookFailed: there was no answer, or not in time.
+            WebhookDeliveryError: there was no answer, or not in time.
         """

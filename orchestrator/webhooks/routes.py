@@ -37,8 +37,8 @@ class WebhookRequest(Body):
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookSecretResponse:
     """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
-    made, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
-    return WebhookSecretResponse.from_source(made, secret=secret)
+    created, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
+    return WebhookSecretResponse.from_source(created, secret=secret)
 
 
 @router.get("")
@@ -55,9 +55,9 @@ def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -
 
 
 @router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
-def try_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Tell this receiver, and no other, of an event `webhook.tried`."""
-    services[WebhookService].try_out(webhook)
+def send_test_event(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+    """Tell this receiver, and no other, of an event `webhook.test`."""
+    services[WebhookService].send_test_event(webhook)
 
 
 @router.get("/{webhook}/deliveries")

@@ -24,7 +24,7 @@ from orchestrator.events.rules import Announcement
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.web.access.principal import Principal
 from orchestrator.webhooks.ports import WebhookReceivers
-from orchestrator.webhooks.tables import TRIED, Delivery, Subscription
+from orchestrator.webhooks.tables import TEST_EVENT, Delivery, Subscription
 
 _SALT_BYTES = 16
 MAX_SUBSCRIPTIONS = 50
@@ -74,12 +74,12 @@ class WebhookService:
         with self.database.write() as unit:
             if unit.count(Subscription) >= MAX_SUBSCRIPTIONS:
                 raise UnprocessableError(f"there are {MAX_SUBSCRIPTIONS} webhooks already; remove one first")
-            made = Subscription(
+            created = Subscription(
                 url, [*kinds], salt, unit[StreamRepository].last_id(), self.clock.now_unix_s()
             )
-            made.issuers = collect_issuers(unit, caller, made.created_unix_s)
-            unit.add(made)
-        return made, self.key.secret(salt)
+            created.issuers = collect_issuers(unit, caller, created.created_unix_s)
+            unit.add(created)
+        return created, self.key.secret(salt)
 
     def list(self, after: Key | None, limit: int) -> Page[Subscription]:
         """Subscriptions, by number."""
@@ -104,11 +104,11 @@ class WebhookService:
         with self.database.write() as unit:
             unit.delete(_subscription(unit, subscription))
 
-    def try_out(self, subscription: int) -> None:
+    def send_test_event(self, subscription: int) -> None:
         """Have one receiver told of an event that means nothing. Raises NotFoundError."""
         with self.database.write() as unit:
-            told = Announcement(TRIED, facts={"webhook": _subscription(unit, subscription).id})
-            unit[StreamRepository].append(told, self.clock.now_unix_s())
+            announcement = Announcement(TEST_EVENT, facts={"webhook": _subscription(unit, subscription).id})
+            unit[StreamRepository].append(announcement, self.clock.now_unix_s())
             unit.note_change()
 
     def deliveries(self, subscription: int, after: Key | None, limit: int) -> Page[Delivery]:

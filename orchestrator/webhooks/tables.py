@@ -7,8 +7,8 @@ from contracts.api.events import DeliveryStatus
 from orchestrator.database.base import Record, RowNumber
 from orchestrator.identity.tables import DerivedRecord
 
-LONGEST_ERROR = 300
-TRIED = "webhook.tried"
+MAX_ERROR_LENGTH = 300
+TEST_EVENT = "webhook.test"
 """The kind of event that goes to the one receiver that it names."""
 
 
@@ -53,7 +53,7 @@ class Delivery(Record):
     attempts: Mapped[int] = mapped_column(default=0)
     response_status: Mapped[int | None] = mapped_column(default=None)
     """The status of the receiver's last answer."""
-    error: Mapped[str | None] = mapped_column(String(LONGEST_ERROR), default=None)
+    error: Mapped[str | None] = mapped_column(String(MAX_ERROR_LENGTH), default=None)
     """Why the last attempt failed."""
 
     @property

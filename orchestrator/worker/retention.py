@@ -54,15 +54,15 @@ class RetentionService:
         # The write lock excludes other sweeps.
         with self.database.write() as unit:
             last = unit[ProjectionRepository].last_block()
-            self.artifacts.put_back()
+            self.artifacts.restore_interrupted_removals()
         if last is None or last.timestamp_unix_s < now_unix_s - _NEWEST_BLOCK_S:
             # A projection that is still being rebuilt lacks references that the chain has.
             logger.info("skipping artifact cleanup: no block from the last 24 hours is indexed")
             return []
-        self.artifacts.remove_parts(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
+        self.artifacts.remove_stale_uploads(now_unix_s - PARTIAL_UPLOAD_RETENTION_S)
         before_unix_s = now_unix_s - self.retention_s
         old = [
-            each for each in self.artifacts.untouched_since(before_unix_s) if not self._is_referenced(each)
+            each for each in self.artifacts.list_unused_since(before_unix_s) if not self._is_referenced(each)
         ]
         if removed := [digest for digest in old if self._remove(digest, before_unix_s)]:
             logger.info("deleted %d unreferenced artifacts", len(removed))
@@ -75,7 +75,7 @@ class RetentionService:
     def _remove(self, digest: str, before_unix_s: int) -> bool:
         # The write lock keeps a new reference from being added meanwhile.
         with self.database.write() as unit:
-            if is_referenced(unit, digest) or not self.artifacts.remove_untouched(digest, before_unix_s):
+            if is_referenced(unit, digest) or not self.artifacts.remove_if_unused(digest, before_unix_s):
                 return False
             action = AuditAction(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
             attempt = AuditContext(lambda: action, principal="retention", role="host")

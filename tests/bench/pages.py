@@ -17,7 +17,7 @@ from contracts.protocol import events
 from contracts.protocol.settlement import Fault
 from contracts.protocol.signatures import derive_address
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditRowRow
+from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
@@ -99,7 +99,7 @@ def _grow(story: Story, services: Services) -> None:
                 time_unix_s=story.time_unix_s, operation="commit", outcome="done", task=TASK, **said
             )
             rows.append((last := AuditRow.after(last, entry)).model_dump())
-        unit.execute(insert(AuditRowRow), rows)
+        unit.execute(insert(AuditLogRow), rows)
     for number in range(4, ROUNDS + 1):
         story.evaluate(number, min(number + 100, 239))
 

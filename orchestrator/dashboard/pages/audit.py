@@ -12,7 +12,7 @@ from contracts.protocol.terms import DAY_S
 from orchestrator.audit.export import MEDIA_TYPE
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import page_of_log
+from orchestrator.audit.service import search_log
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import words_for
 from orchestrator.dashboard.visit import Visitor, form_at
@@ -52,12 +52,12 @@ def show_audit(visit: Visitor, search: Annotated[Search, Query()]) -> Response:
             **search.model_dump(exclude={"since", "until", "before"}),
             since_unix_s=_begin_unix_s(search.since) if search.since else None,
             until_unix_s=_begin_unix_s(search.until) + DAY_S if search.until else None,
-            operations_of_text=tuple(each for each in named if text in words(f"did-{each}").lower()),
-            nodes_of_text=tuple(each.node for each in nodes if text in (each.name or "").lower()),
-            tasks_of_text=tuple(each.task for each in tasks if text in (each.name or "").lower()),
+            matching_operations=tuple(each for each in named if text in words(f"did-{each}").lower()),
+            matching_nodes=tuple(each.node for each in nodes if text in (each.name or "").lower()),
+            matching_tasks=tuple(each.task for each in tasks if text in (each.name or "").lower()),
             is_newest_first=True,
         )
-        page = page_of_log(whole.unit, (search.before,) if search.before else None, _ROWS, wanted)
+        page = search_log(whole.unit, (search.before,) if search.before else None, _ROWS, wanted)
         return visit.page("audit", whole=whole, page=page, state=state)
 
 
@@ -66,7 +66,7 @@ def check_again(visit: Visitor) -> Response:
     """Have the worker begin anew."""
 
     def do() -> str:
-        visit.services[AuditSelfCheck].begin_anew()
+        visit.services[AuditSelfCheck].restart()
         return "/audit"
 
     return visit.ask("check", "/audit", do)

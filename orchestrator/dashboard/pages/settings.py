@@ -164,10 +164,10 @@ def create_webhook(visit: Visitor) -> Response:
     return visit.take("settings/new_message", make)
 
 
-@form_at(router, _MESSAGES + "/{webhook}/try", "try_webhook")
-def try_webhook(webhook: Number, visit: Visitor) -> Response:
+@form_at(router, _MESSAGES + "/{webhook}/try", "send_test_event")
+def send_test_event(webhook: Number, visit: Visitor) -> Response:
     """A message that says that it is only a try."""
-    return _ask(visit, "try", _MESSAGES, lambda: visit.services[WebhookService].try_out(webhook))
+    return _ask(visit, "try", _MESSAGES, lambda: visit.services[WebhookService].send_test_event(webhook))
 
 
 @form_at(router, _MESSAGES + "/{webhook}/removal", "delete_webhook")

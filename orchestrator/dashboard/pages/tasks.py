@@ -13,7 +13,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pagination import NEWEST
@@ -141,7 +141,7 @@ def about(visit: Visit, task: TaskResponse) -> dict[str, Any]:
     """A task's ``spec`` and the parts of its ``example``. One that was ordered past the hub may have none."""
     spec: TaskSpec | None
     try:
-        spec = stored_spec(visit.services[ArtifactService].store, task.spec_digest)
+        spec = load_spec(visit.services[ArtifactService].store, task.spec_digest)
     except (OrchestratorError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}

@@ -13,7 +13,7 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
-from orchestrator.artifacts.checks import check_stored_adapter, check_stored_task, stored_spec
+from orchestrator.artifacts.checks import check_stored_adapter, check_stored_task, load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
@@ -74,7 +74,7 @@ class DraftService:
             UnprocessableError: The spec or its initial adapter is missing or invalid.
             ConflictError: The hub already has the maximum number of templates.
         """
-        spec = stored_spec(self.artifacts, spec_digest)
+        spec = load_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
         with self.database.write() as unit:
             if (
@@ -145,7 +145,7 @@ class DraftService:
                 unit[SpecRepository].summaries([terms.spec_digest])[terms.spec_digest].requested_nodes
             )
             nodes = unit[ProjectionRepository].get_nodes(requested_nodes)
-        draft = build_draft(stored_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
+        draft = build_draft(load_spec(self.artifacts, terms.spec_digest), terms, set(names.values()))
         still_in = tuple(node for node in requested_nodes if node in nodes and nodes[node].admitted)
         return draft.model_copy(update={"start_from": start_from, "requested_nodes": still_in})
 
@@ -182,7 +182,7 @@ class DraftService:
         if digest is None:
             raise InvalidDraftError(field, "unknown", "the hub does not know this digest")
         try:
-            return stored_spec(self.artifacts, digest)
+            return load_spec(self.artifacts, digest)
         except _UNUSABLE as error:
             raise InvalidDraftError(field, "unknown", str(error)) from error
 
@@ -231,7 +231,7 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
         unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
     for digest in unread:
         try:
-            spec = stored_spec(artifacts, digest)
+            spec = load_spec(artifacts, digest)
         except _UNUSABLE:
             spec = None
         except (UnavailableError, OSError) as error:

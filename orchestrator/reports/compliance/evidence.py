@@ -8,7 +8,7 @@ from sqlalchemy import select
 from contracts.audit.evidence import Index, ListedAnchor, stream_bundle
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.audit.export import last_row_number, log_pieces
+from orchestrator.audit.export import last_row_number, stream_log
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
@@ -29,7 +29,7 @@ class EvidenceService:
 
     def audit_log(self) -> Generator[bytes]:
         """Stream the complete audit log as JSON Lines."""
-        return log_pieces(self.database)
+        return stream_log(self.database)
 
     def bundle(self, task: int) -> Generator[bytes]:
         """Stream a zip file with a task's artifacts and the audit log.
@@ -46,7 +46,7 @@ class EvidenceService:
                 last_audit_row=last_row_number(unit),
                 anchors=tuple(map(ListedAnchor.model_validate, unit.scalars(epochs))),
             )
-        log = log_pieces(self.database, index.last_audit_row)
+        log = stream_log(self.database, index.last_audit_row)
         return stream_bundle(index, self.deployment, log, self._stored(state))
 
     def _stored(self, task: TaskState) -> Iterator[tuple[str, Generator[bytes]]]:

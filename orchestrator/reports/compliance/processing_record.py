@@ -17,7 +17,7 @@ from contracts.api.processing_record import (
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
 from contracts.task.data import get_strata
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
@@ -54,7 +54,7 @@ def build_processing_record(
         UnprocessableError: The task spec is not stored.
     """
     state, names = require_task(unit, task), unit[NameRepository].names()
-    projection, spec = unit[ProjectionRepository], stored_spec(artifacts, state.terms.spec_digest)
+    projection, spec = unit[ProjectionRepository], load_spec(artifacts, state.terms.spec_digest)
     rounds = projection.rounds_after(task, 0, state.rounds_requested)
     sent = {
         kind: Counter(node for each in rounds for node in each.submitters(phase))

@@ -62,4 +62,4 @@ def stream_download(
     """
     downloads: Downloads = request.app.state.downloads
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
-    return ClosingStream(downloads.counted(who, chunks), headers, kind)
+    return ClosingStream(downloads.limit(who, chunks), headers, kind)

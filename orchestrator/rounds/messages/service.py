@@ -8,7 +8,7 @@ from functools import cached_property
 from contracts.api.ledger import IntentStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
-from orchestrator.artifacts.checks import check_stored_adapter, stored_spec
+from orchestrator.artifacts.checks import check_stored_adapter, load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.service import record_change
 from orchestrator.chain.outbox.gas_allowance import GasAllowance
@@ -229,7 +229,7 @@ class MessageService:
         admission.check_round_message(request.call, state, node, domain, now_unix_s, request.accepted)
 
     def _check_artifacts(self, spec_digest: str, call: RelayProposal) -> None:
-        manifest = stored_spec(self.artifacts, spec_digest).manifest
+        manifest = load_spec(self.artifacts, spec_digest).manifest
         check_stored_adapter(self.artifacts, manifest, call.adapter_digest)
         try:
             self.artifacts.size_bytes(call.report_digest)

@@ -144,7 +144,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "delete_webhook": _ADMIN,
     "list_deliveries": _ADMIN,
     "replay_delivery": _ADMIN,
-    "try_webhook": _ADMIN,
+    "send_test_event": _ADMIN,
     # API tokens. An operator manages only its own node's; anyone can read, rotate and revoke their own token.
     "get_current_token": _ALL,
     "rotate_token": _ALL,

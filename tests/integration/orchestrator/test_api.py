@@ -323,7 +323,7 @@ def begin_upload(rig: Rig, url: str, data: bytes) -> socket.socket:
 
 
 def test_an_upload_that_stops_is_ended(rig: Rig, server: str) -> None:
-    rig.app.state.uploads = Uploads(piece_deadline_s=0.3)
+    rig.app.state.uploads = Uploads(progress_timeout_s=0.3)
     with begin_upload(rig, server, b"never whole") as connection:
         answer = b"".join(iter(lambda: connection.recv(4096), b""))
     assert answer.startswith(b"HTTP/1.1 408")
@@ -333,7 +333,7 @@ def test_an_upload_that_stops_is_ended(rig: Rig, server: str) -> None:
 
 
 def test_an_upload_that_trickles_is_ended(rig: Rig, server: str) -> None:
-    rig.app.state.uploads = Uploads(piece_deadline_s=0.3)
+    rig.app.state.uploads = Uploads(progress_timeout_s=0.3)
     with begin_upload(rig, server, b"x" * 10_000) as connection:
         deadline_s = time.monotonic() + DEADLINE_S
         # A byte now and then, each well within the deadline.

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
-from orchestrator.artifacts.receiving import MAX_PARTS
+from orchestrator.artifacts.receiving import MAX_UNFINISHED_UPLOADS
 from orchestrator.audit import usage
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.events.queries import StreamRepository
@@ -92,9 +92,9 @@ def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
         headers = {"Content-Range": "bytes 0-0/2"}
         return int(client.put(f"/v1/artifacts/{digest}", content=b"x", headers=headers).status_code)
 
-    assert {begin(rig.coordinator, number) for number in range(MAX_PARTS)} == {202}
-    assert begin(rig.coordinator, MAX_PARTS) == 409
-    assert begin(rig.admin, MAX_PARTS) == 202
+    assert {begin(rig.coordinator, number) for number in range(MAX_UNFINISHED_UPLOADS)} == {202}
+    assert begin(rig.coordinator, MAX_UNFINISHED_UPLOADS) == 409
+    assert begin(rig.admin, MAX_UNFINISHED_UPLOADS) == 202
 
 
 def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from collegium.cli.main import app
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from tests.support.local_world import write_records
 from tests.support.one_hospital import ask, make_site
 from tests.support.orchestrator_double_rig import Rig
@@ -63,7 +63,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
             "example_completion": "a",
         }
         terms = rig.post("/v1/drafts", draft)["file"]["action"]["call"]["terms"]
-        spec = stored_spec(rig.artifacts, terms["spec_digest"])
+        spec = load_spec(rig.artifacts, terms["spec_digest"])
         initial_adapter = rig.artifacts.read(terms["initial_adapter_digest"], task_template["adapter_bytes"])
 
     site = make_site(tmp_path, "builtin")

@@ -18,7 +18,7 @@ from orchestrator.artifacts import folder as folder_module
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.grants import Grants
-from orchestrator.artifacts.ports import UploadPiece
+from orchestrator.artifacts.ports import UploadRange
 from orchestrator.artifacts.service import UPLOAD, ArtifactService
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import AuditedDatabase, logged_digest
@@ -111,11 +111,11 @@ class Hub:
             if not is_in_pieces:
                 service.put(DIGEST, UPLOADER, iter((DATA[:100_000], DATA[100_000:])), len(DATA))
                 return
-            asked = UploadPiece(None, 0, len(DATA))
+            asked = UploadRange(None, 0, len(DATA))
             at = service.append(DIGEST, UPLOADER, asked, ()).offset_bytes
             while at < len(DATA):
                 until = min(at + 100_000, len(DATA))
-                piece = UploadPiece(at, until, len(DATA))
+                piece = UploadRange(at, until, len(DATA))
                 at = service.append(DIGEST, UPLOADER, piece, iter((DATA[at:until],))).offset_bytes
 
     def upload_in_a_process(self, is_in_pieces: bool, killed_at: int | None) -> int | None:
@@ -129,8 +129,8 @@ class Hub:
                     module = getattr(folder_module, name.split(".")[0])
                     function = getattr(module, name.split(".")[1])
                     mock.patch(name, steps.around(function)).start()
-                write = steps.around(receiving._write_whole)
-                mock.patch.object(receiving, "_write_whole", write).start()
+                write = steps.around(receiving._write_all)
+                mock.patch.object(receiving, "_write_all", write).start()
                 self.upload(MortalRecords(open_test_database(self.database_url), steps), is_in_pieces)
                 os.write(writing, str(steps.count).encode())
             finally:

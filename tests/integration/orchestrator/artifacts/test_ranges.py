@@ -151,7 +151,7 @@ def test_content_ranges_that_are_none(rig: Rig, header: str) -> None:
 def test_a_body_of_another_length_than_its_range(rig: Rig) -> None:
     for header in ("bytes 0-3/10", "bytes 0-5/10", "bytes */10"):
         response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
-        assert code(response) == (422, "wrong_piece_length")
+        assert code(response) == (422, "wrong_chunk_length")
         # Without a Content-Length the store counts.
         chunked = rig.coordinator.put(PATH, content=iter([b"01234"]), headers={"Content-Range": header})
         assert chunked.status_code in (202, 422), chunked.text

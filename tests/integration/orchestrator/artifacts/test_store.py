@@ -17,11 +17,11 @@ from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import (
     ArtifactStore,
-    StorageFull,
+    ChunkLengthError,
+    StorageFullError,
     StoreUsage,
-    UploadPiece,
     UploadProgress,
-    WrongPieceLength,
+    UploadRange,
 )
 from orchestrator.artifacts.space import Space
 from orchestrator.common.errors import (
@@ -174,12 +174,12 @@ def test_a_part_can_be_read(store: ArtifactStore, start: int, stop: int | None) 
 def send(
     store: ArtifactStore, start: int, stop: int, uploader: str = "a", data: bytes = DATA
 ) -> UploadProgress:
-    piece = UploadPiece(start, stop, len(data))
+    piece = UploadRange(start, stop, len(data))
     return store.append(sha256_digest(DATA), uploader, piece, in_pieces(data[start:stop], 10_000))
 
 
 def how_far(store: ArtifactStore, uploader: str = "a") -> UploadProgress:
-    return store.append(sha256_digest(DATA), uploader, UploadPiece(None, len(DATA), len(DATA)), [])
+    return store.append(sha256_digest(DATA), uploader, UploadRange(None, len(DATA), len(DATA)), [])
 
 
 def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
@@ -197,7 +197,7 @@ def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
 
 def test_an_empty_artifact_has_no_pieces(store: ArtifactStore) -> None:
     digest = sha256_digest(b"")
-    assert store.append(digest, "a", UploadPiece(None, 0, 0), []) == UploadProgress(
+    assert store.append(digest, "a", UploadRange(None, 0, 0), []) == UploadProgress(
         0, is_complete=True, is_new=True
     )
     assert store.read(digest, 0) == b""
@@ -209,7 +209,7 @@ def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
         raise ConnectionError("gone")
 
     with pytest.raises(ConnectionError):
-        store.append(sha256_digest(DATA), "a", UploadPiece(0, len(DATA), len(DATA)), broken())
+        store.append(sha256_digest(DATA), "a", UploadRange(0, len(DATA), len(DATA)), broken())
     assert how_far(store) == UploadProgress(1_000, is_complete=False)
     with pytest.raises(ConflictError, match="go on from there"):
         send(store, 0, len(DATA))
@@ -230,32 +230,32 @@ def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
     with pytest.raises(DigestMismatchError):
         send(store, 1_000, len(DATA))
     assert how_far(store).offset_bytes == 0
-    with pytest.raises(WrongPieceLength):
-        store.append(sha256_digest(DATA), "a", UploadPiece(0, 10, len(DATA)), [b"x" * 11])
+    with pytest.raises(ChunkLengthError):
+        store.append(sha256_digest(DATA), "a", UploadRange(0, 10, len(DATA)), [b"x" * 11])
     assert how_far(store).offset_bytes == 0
     with pytest.raises(TooLargeError):
-        store.append(sha256_digest(DATA), "a", UploadPiece(0, 1, LIMIT_BYTES + 1), [b"x"])
+        store.append(sha256_digest(DATA), "a", UploadRange(0, 1, LIMIT_BYTES + 1), [b"x"])
     with pytest.raises(DigestMismatchError):
-        store.append("../../x", "a", UploadPiece(0, 1, 1), [b"x"])
+        store.append("../../x", "a", UploadRange(0, 1, 1), [b"x"])
 
 
 def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
-    assert list(store.untouched_since(NOW - 1_000)) == []
-    assert list(store.untouched_since(LATER)) == [digest]
-    assert not store.remove_untouched(digest, NOW - 1_000)
+    assert list(store.list_unused_since(NOW - 1_000)) == []
+    assert list(store.list_unused_since(LATER)) == [digest]
+    assert not store.remove_if_unused(digest, NOW - 1_000)
     assert store.size_bytes(digest) == len(DATA)
-    assert store.remove_untouched(digest, LATER)
-    assert not store.remove_untouched(digest, LATER)
+    assert store.remove_if_unused(digest, LATER)
+    assert not store.remove_if_unused(digest, LATER)
     with pytest.raises(NotFoundError):
         store.size_bytes(digest)
-    other = UploadPiece(0, 1, 2)
+    other = UploadRange(0, 1, 2)
     store.append(digest, "a", other, [b"x"])
-    how_far = UploadPiece(None, 2, 2)
-    store.remove_parts(NOW - 1_000)
+    how_far = UploadRange(None, 2, 2)
+    store.remove_stale_uploads(NOW - 1_000)
     assert store.append(digest, "a", how_far, []).offset_bytes == 1
-    store.remove_parts(LATER)
+    store.remove_stale_uploads(LATER)
     assert store.append(digest, "a", how_far, []).offset_bytes == 0
 
 
@@ -275,7 +275,7 @@ def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
         assert go_on.wait(60)
 
     with ThreadPoolExecutor(1) as thread:
-        piece = UploadPiece(0, 10, len(DATA))
+        piece = UploadRange(0, 10, len(DATA))
         first = thread.submit(store.append, sha256_digest(DATA), "a", piece, slow())
         assert begun.wait(60)
         with pytest.raises(ConflictError, match="on its way"):
@@ -290,12 +290,12 @@ def test_a_quota_is_never_exceeded_and_nothing_is_left_half_stored(tmp_path: Pat
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES, quota_bytes=len(DATA) + 100)
     store.put(sha256_digest(DATA), [DATA])
     more = b"y" * 101
-    with pytest.raises(StorageFull, match="quota"):
+    with pytest.raises(StorageFullError, match="quota"):
         store.put(sha256_digest(more), [more])
-    with pytest.raises(StorageFull):
+    with pytest.raises(StorageFullError):
         store.put(sha256_digest(more), [more], length_bytes=101)
-    with pytest.raises(StorageFull):
-        store.append(sha256_digest(more), "a", UploadPiece(0, 50, 101), [more[:50]])
+    with pytest.raises(StorageFullError):
+        store.append(sha256_digest(more), "a", UploadRange(0, 50, 101), [more[:50]])
     assert [file.stat().st_size for file in files_in(tmp_path)] == [len(DATA)]
     store.put(sha256_digest(more[:100]), [more[:100]])
     assert store.put(sha256_digest(DATA), [DATA[:-1], DATA[-1:]]) is False
@@ -306,7 +306,7 @@ def test_many_uploads_at_once_stay_within_the_quota(tmp_path: Path) -> None:
 
     def put(number: int) -> None:
         data = bytes([number]) * 20_000
-        with suppress(StorageFull):
+        with suppress(StorageFullError):
             store.put(sha256_digest(data), in_pieces(data, 1_000))
 
     with ThreadPoolExecutor(8) as threads:
@@ -320,7 +320,7 @@ def test_many_uploads_at_once_stay_within_the_quota(tmp_path: Path) -> None:
 def test_the_disk_keeps_its_reserve(tmp_path: Path) -> None:
     (tmp_path / "incoming").mkdir()
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES, reserve_bytes=1 << 62)
-    with pytest.raises(StorageFull, match="must stay free"):
+    with pytest.raises(StorageFullError, match="must stay free"):
         store.put(sha256_digest(DATA), [DATA])
     assert files_in(tmp_path) == []
 
@@ -339,11 +339,11 @@ def largest_file(size_bytes: int) -> Iterator[None]:
 def test_a_disk_that_takes_no_more_is_full_and_nothing_is_left(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES)
     with largest_file(300_000):
-        with pytest.raises(StorageFull):
+        with pytest.raises(StorageFullError):
             store.put(sha256_digest(DATA), in_pieces(DATA, 70_000))
         assert files_in(tmp_path) == []
         send(store, 0, 200_000)
-        with pytest.raises(StorageFull):
+        with pytest.raises(StorageFullError):
             send(store, 200_000, len(DATA))
         assert files_in(tmp_path) == []
     assert send(store, 0, len(DATA)).is_complete
@@ -354,9 +354,9 @@ def test_an_artifact_that_is_put_while_it_is_removed_stays(tmp_path: Path) -> No
     store.put(digest, [DATA])
     (file,) = files_in(tmp_path)
     os.utime(file, (0, 0))
-    assert list(store.untouched_since(NOW)) == [digest]
+    assert list(store.list_unused_since(NOW)) == [digest]
     store.put(digest, [DATA])
-    assert not store.remove_untouched(digest, NOW)
+    assert not store.remove_if_unused(digest, NOW)
     assert store.read(digest, LIMIT_BYTES) == DATA
     assert files_in(tmp_path) == [file]
 
@@ -378,8 +378,11 @@ def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) ->
 def test_what_was_copied_into_the_bucket_is_listed_for_a_backup(s3: S3Server, tmp_path: Path) -> None:
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
     store._ask("put_object", Key=f"stored/{digest}", Body=DATA)
-    assert (list(store.untouched_since(NOW - 1_000)), list(store.untouched_since(LATER))) == ([], [digest])
-    assert store.remove_untouched(digest, LATER)
+    assert (list(store.list_unused_since(NOW - 1_000)), list(store.list_unused_since(LATER))) == (
+        [],
+        [digest],
+    )
+    assert store.remove_if_unused(digest, LATER)
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["put meanwhile", "killed meanwhile"])
@@ -398,9 +401,9 @@ def test_what_is_set_aside_comes_back(
 
     monkeypatch.setattr(store, "_times_unix_s", new_mark)
     with suppress(SystemExit):
-        assert not store.remove_untouched(digest, LATER)
+        assert not store.remove_if_unused(digest, LATER)
     if is_killed:
-        store.put_back()
+        store.restore_interrupted_removals()
     assert store.read(digest, LIMIT_BYTES) == DATA
 
 

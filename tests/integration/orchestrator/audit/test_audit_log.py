@@ -17,10 +17,10 @@ from sqlalchemy.exc import IntegrityError
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
-from orchestrator.audit.refusals import MAX_TOLD_APART, WINDOW_S, RefusalLog, write_counts
+from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_counts
 from orchestrator.audit.routes import _short_digest
 from orchestrator.audit.service import AuditService, logged_digest
-from orchestrator.audit.tables import AuditRowRow
+from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import DatabaseUnavailableError
@@ -288,7 +288,7 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
     refusals = RefusalLog(rig.database, rig.clock, lambda: now_s[0])
     audit = AuditService(rig.database, rig.clock, refusals)
     for number in range(1, 2_001):
-        audit.refuse(attempt(task=number))
+        audit.record_refusal(attempt(task=number))
         now_s[0] += 0.01
     audit.close()
     assert rows_of(rig) == [(ANONYMOUS, 1, "unauthenticated")]
@@ -297,24 +297,26 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
         write_counts(rig.database, rig.clock.unix_s)
     assert rows_of(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
     now_s[0] += 1
-    audit.refuse(attempt(task=7))
+    audit.record_refusal(attempt(task=7))
     assert rows_of(rig)[2:] == [(ANONYMOUS, 7, "unauthenticated")], "a new hour"
 
 
 def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None:
     audit = AuditService(rig.database, rig.clock, RefusalLog(rig.database, rig.clock))
     for _ in range(3):
-        for task in range(1, MAX_TOLD_APART + 6):
-            audit.refuse(attempt("aurora", task, "not_found"))
-    audit.refuse(attempt("borealis"))
+        for task in range(1, MAX_DISTINCT_REFUSALS + 6):
+            audit.record_refusal(attempt("aurora", task, "not_found"))
+    audit.record_refusal(attempt("borealis"))
     audit.close()
     rows = rows_of(rig)
-    assert [task for principal, task, _ in rows if principal == "aurora"] == [*range(1, MAX_TOLD_APART + 2)]
+    assert [task for principal, task, _ in rows if principal == "aurora"] == [
+        *range(1, MAX_DISTINCT_REFUSALS + 2)
+    ]
     assert ("borealis", 1, "unauthenticated") in rows, "others have rows of their own"
     rig.clock.unix_s += WINDOW_S
     write_counts(rig.database, rig.clock.unix_s)
     counts = [int((reason or "").split()[1]) for _, _, reason in rows_of(rig)[len(rows) :]]
-    assert len(rows) + sum(counts) == 3 * (MAX_TOLD_APART + 5) + 1, "nobody's refusal is lost"
+    assert len(rows) + sum(counts) == 3 * (MAX_DISTINCT_REFUSALS + 5) + 1, "nobody's refusal is lost"
 
 
 def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
@@ -328,7 +330,7 @@ def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
         _, refused = unit[AuditRepository].rows(1, 10)
         assert (refused.principal, refused.task, refused.node) == (ANONYMOUS, 7, node)
         # An epoch is closed for it in its time, not after a day.
-        assert unit[AuditRepository].first_not_in(NO_ROLE, refused.number) == refused
+        assert unit[AuditRepository].first_with_other_role(NO_ROLE, refused.number) == refused
 
 
 def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
@@ -337,11 +339,11 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
     for name in names:
         secret = TokenService(rig.database, rig.clock).issue("operator", name, node=node)
         token = {"Authorization": f"Bearer {secret}"}
-        for task in range(1, MAX_TOLD_APART // 2 + 1):
+        for task in range(1, MAX_DISTINCT_REFUSALS // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
     rig.app.state.services[AuditService].close()
     rows = [row for row in rows_of(rig) if row[0] in names]
-    assert len(rows) == MAX_TOLD_APART + 1
+    assert len(rows) == MAX_DISTINCT_REFUSALS + 1
 
 
 def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
@@ -355,9 +357,9 @@ def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
 
     refusals = RefusalLog(cast(Database, Counted()), rig.clock, lambda: 0.0)
     audit = AuditService(rig.database, rig.clock, refusals)
-    for task in range(1, 5 * MAX_TOLD_APART):
-        audit.refuse(attempt("aurora", task))
-    assert writes <= MAX_TOLD_APART + 1
+    for task in range(1, 5 * MAX_DISTINCT_REFUSALS):
+        audit.record_refusal(attempt("aurora", task))
+    assert writes <= MAX_DISTINCT_REFUSALS + 1
 
 
 def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
@@ -366,13 +368,13 @@ def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
     audit = AuditService(
         rig.database, rig.clock, RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
     )
-    tasks = range(1, MAX_TOLD_APART + 3)
+    tasks = range(1, MAX_DISTINCT_REFUSALS + 3)
     for task in tasks:
-        if task == MAX_TOLD_APART + 1:
+        if task == MAX_DISTINCT_REFUSALS + 1:
             passed_s[0] += WINDOW_S
             rig.clock.unix_s += WINDOW_S
             write_counts(rig.database, rig.clock.unix_s)
-        audit.refuse(attempt("aurora", task))
+        audit.record_refusal(attempt("aurora", task))
     assert [task for _, task, _ in rows_of(rig)] == [*tasks]
 
 
@@ -389,12 +391,12 @@ def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
 def test_the_log_can_only_grow(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
-    assert public == writing | {"last", "search", "tells_of", "rows", "first_not_in", "last_epoch"}
+    assert public == writing | {"last", "search", "has_entry", "rows", "first_with_other_role", "last_epoch"}
     with rig.database.write() as unit:
         first = unit[AuditRepository].append(ENTRY)
     # The schema itself lets nothing else follow the same row.
     with pytest.raises(IntegrityError), rig.database._writing.begin() as connection:
-        connection.execute(AuditRowRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
+        connection.execute(AuditLogRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
 
 
 def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:

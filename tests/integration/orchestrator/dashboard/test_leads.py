@@ -21,7 +21,7 @@ from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit import self_check
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.tables import AuditRowRow
+from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
@@ -382,7 +382,7 @@ def test_a_withdrawal(story: Story, hub: Hub) -> None:
 
 def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
     def check_anew() -> None:
-        hub.services[self_check.AuditSelfCheck].begin_anew()
+        hub.services[self_check.AuditSelfCheck].restart()
         for _ in range(4):
             hub.services[self_check.AuditSelfCheck].run_once()
 
@@ -399,22 +399,22 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
     hub.opens("/audit", "audit-whole", says="of 7 entries")
     # The end that was seen once must stay, also on the next day.
     with story.database.write() as unit:
-        unit.execute(delete(AuditRowRow).filter_by(number=7))
+        unit.execute(delete(AuditLogRow).filter_by(number=7))
     story.time_unix_s += DAY_S
     for _ in range(3):
         hub.services[self_check.AuditSelfCheck].run_once()
     hub.opens("/audit", "audit-missing", says="entry 7 is missing")
     with story.database.write() as unit:
-        unit.add(AuditRowRow(**last.model_dump()))
+        unit.add(AuditLogRow(**last.model_dump()))
     restored = entry.model_copy(update={"operation": RESTORE, "reason": Gap(8, 9).reason})
     row = AuditRow.after(last, restored).model_copy(update={"number": 10})
     with story.database.write() as unit:
-        unit.add(AuditRowRow(**row.model_dump() | {"hash": row.computed_hash()}))
+        unit.add(AuditLogRow(**row.model_dump() | {"hash": row.computed_hash()}))
     check_anew()
     hub.opens("/audit", "audit-gap", says="2 entries were lost")
     for change, lead, says in (
-        (update(AuditRowRow).filter_by(number=5).values(principal="other"), "audit-changed", "entry 5,"),
-        (delete(AuditRowRow).filter_by(number=2), "audit-missing", "entry 2 is missing"),
+        (update(AuditLogRow).filter_by(number=5).values(principal="other"), "audit-changed", "entry 5,"),
+        (delete(AuditLogRow).filter_by(number=2), "audit-missing", "entry 2 is missing"),
     ):
         with story.database.write() as unit:
             unit.execute(change)

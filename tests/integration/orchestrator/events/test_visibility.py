@@ -33,7 +33,7 @@ HIDDEN = (
         Announcement(kind, 1, node=OTHER)
         for kind in ("task.declined", "withdrawal.reported", "round.proposed")
     ),
-    *(Announcement(kind) for kind in ("action.drafted", "webhook.tried", "treasury.claimed", "added.later")),
+    *(Announcement(kind) for kind in ("action.drafted", "webhook.test", "treasury.claimed", "added.later")),
 )
 VISIBLE = (Announcement("policy.published", node=NODE), Announcement("round.phase", 1, 1))
 
@@ -139,9 +139,9 @@ def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: py
 
 
 def test_downloads_that_begin_together_respect_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(downloads.MAX_OF_ONE, "admin", 1)
+    monkeypatch.setitem(downloads.MAX_PER_PRINCIPAL, "admin", 1)
     limiter = downloads.Downloads()
-    first, second, third = (limiter.counted(ADMIN, (piece for piece in [b"data"])) for _ in range(3))
+    first, second, third = (limiter.limit(ADMIN, (piece for piece in [b"data"])) for _ in range(3))
     next(first)
     with pytest.raises(TooManyRequestsError):
         next(second)

@@ -11,7 +11,7 @@ from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
-from orchestrator.artifacts.checks import stored_spec
+from orchestrator.artifacts.checks import load_spec
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import UnavailableError
 from orchestrator.governance.drafts import service
@@ -185,7 +185,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         terms = task.terms.model_copy(update={"spec_digest": source.digest})
         chain.save(replace(task, task=2, terms=terms), replace(first, task=2, aggregate_digest=model))
     action = rig.post("/v1/drafts", rig.get("/v1/tasks/2/draft") | {"start_from": model})
-    spec = stored_spec(rig.artifacts, action["file"]["action"]["call"]["terms"]["spec_digest"])
+    spec = load_spec(rig.artifacts, action["file"]["action"]["call"]["terms"]["spec_digest"])
     assert (spec.initial_adapter_digest, spec.outer_optimiser.name) == (
         sha256_digest(adapter(7.0)),
         "momentum",

@@ -49,7 +49,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
 
 
 def test_a_bundle_holds_what_is_public_and_the_whole_log(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(export, "_PIECE_ROWS", 3)
+    monkeypatch.setattr(export, "_CHUNK_ROWS", 3)
     answer = rig.auditor.get("/v1/tasks/1/evidence")
     assert answer.headers["content-disposition"] == 'attachment; filename="evidence-task-1.zip"'
     bundle, played = zipfile.ZipFile(io.BytesIO(answer.content)), rig.get("/v1/tasks/1/rounds/1")

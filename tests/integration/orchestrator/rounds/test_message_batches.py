@@ -10,7 +10,7 @@ import pytest
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.messages import Commit
 from orchestrator.audit.queries import AuditFilter
-from orchestrator.audit.service import page_of_log
+from orchestrator.audit.service import search_log
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RelayCommit
@@ -84,7 +84,7 @@ def commits(rig: Rig) -> list[RelayCommit]:
 def rows(rig: Rig) -> list[tuple[str, str]]:
     """Who committed, by the audit log: principals and correlation ids."""
     with rig.database.read() as unit:
-        found = page_of_log(unit, None, 1000, AuditFilter()).items
+        found = search_log(unit, None, 1000, AuditFilter()).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 

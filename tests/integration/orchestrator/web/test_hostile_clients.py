@@ -16,7 +16,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from deploy.demo.ports import free_ports
-from orchestrator.artifacts.uploads import MAX_OF_ONE
+from orchestrator.artifacts.uploads import MAX_PER_PRINCIPAL
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
@@ -109,9 +109,11 @@ def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
             head = f"PUT {path} HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\nContent-Length: 1000000"
             connection.sendall(f"{head}\r\n\r\nx".encode())
         # All that have no place are told so; then the others hold what they can hold.
-        eventually(lambda: len(readable(slow)) >= SLOW_UPLOADS - MAX_OF_ONE)
+        eventually(lambda: len(readable(slow)) >= SLOW_UPLOADS - MAX_PER_PRINCIPAL)
         answered = [connection.recv(100) for connection in readable(slow)]
-        assert sum(answer.startswith(b"HTTP/1.1 429") for answer in answered) == SLOW_UPLOADS - MAX_OF_ONE
+        assert (
+            sum(answer.startswith(b"HTTP/1.1 429") for answer in answered) == SLOW_UPLOADS - MAX_PER_PRINCIPAL
+        )
         started_s = time.monotonic()
         assert answers(server)
         assert server.coordinator.get("/v1/tasks").status_code == 200

@@ -367,7 +367,7 @@ def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each holds a file and a connection, which behind a proxy is the proxy's."""
-    monkeypatch.setitem(downloads.MAX_OF_ONE, "coordinator", 1)
+    monkeypatch.setitem(downloads.MAX_PER_PRINCIPAL, "coordinator", 1)
     path = f"/v1/artifacts/{rig.put(b'an artifact')}"
     authorization = rig.coordinator.headers["Authorization"]
 

@@ -24,9 +24,9 @@ from orchestrator.database.lease.service import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.webhooks.addresses import Address, is_public
-from orchestrator.webhooks.deliveries import CLAIM_S, MAX_ATTEMPTS, WebhookDeliveries, pause_s
+from orchestrator.webhooks.deliveries import CLAIM_S, MAX_ATTEMPTS, WebhookDeliveries, backoff_s
 from orchestrator.webhooks.http import HttpReceivers
-from orchestrator.webhooks.ports import WebhookFailed
+from orchestrator.webhooks.ports import WebhookDeliveryError
 from orchestrator.webhooks.service import WebhookKey, is_kind_pattern
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.loop import Worker
@@ -175,9 +175,9 @@ def test_what_fails_is_tried_again_under_the_same_id(rig: Rig, receiver: Receive
         (delivery,) = log_of(rig, made["id"])
         assert (delivery["status"], delivery["attempts"]) == ("pending", attempt)
         assert delivery["response_status"] == (500, 404)[attempt - 1]
-        assert delivery["next_unix_s"] == rig.clock.unix_s + pause_s(attempt)
+        assert delivery["next_unix_s"] == rig.clock.unix_s + backoff_s(attempt)
         deliveries_of(rig).run_once()
-        rig.clock.unix_s += pause_s(attempt)
+        rig.clock.unix_s += backoff_s(attempt)
     work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
     assert len(receiver.got) == 3
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
@@ -196,7 +196,7 @@ def test_what_keeps_failing_dies_and_can_be_replayed(rig: Rig, receiver: Receive
     happen(rig, "round.final")
     for attempt in range(1, MAX_ATTEMPTS + 1):
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
-        rig.clock.unix_s += pause_s(attempt)
+        rig.clock.unix_s += backoff_s(attempt)
     (delivery,) = log_of(rig, made["id"])
     assert (delivery["status"], delivery["error"]) == ("dead", "the receiver response_status with 503")
     deliveries_of(rig).run_once()
@@ -606,8 +606,8 @@ def test_the_connection_goes_to_the_checked_address(
 
 def test_a_receiver_that_hangs_is_left(receiver: Receiver) -> None:
     receiver.hang = threading.Event()
-    receivers = HttpReceivers(True, deadline_s=0.3)
-    with pytest.raises(WebhookFailed, match="no answer within"):
+    receivers = HttpReceivers(True, timeout_s=0.3)
+    with pytest.raises(WebhookDeliveryError, match="no answer within"):
         receivers.post(receiver.url, b"{}", {})
 
 
@@ -620,7 +620,7 @@ def test_the_certificate_is_checked_against_the_name(tmp_path: Path) -> None:
     try:
         receiver.server.socket = context.wrap_socket(receiver.server.socket, server_side=True)
         receivers = HttpReceivers(True, resolve=resolving([LOOPBACK]))
-        with pytest.raises(WebhookFailed, match="CERTIFICATE_VERIFY_FAILED"):
+        with pytest.raises(WebhookDeliveryError, match="CERTIFICATE_VERIFY_FAILED"):
             receivers.post(f"https://receiver.test:{receiver.port}/hook", b"{}", {})
     finally:
         receiver.close()
@@ -643,7 +643,7 @@ def test_who_wants_what() -> None:
 
 
 def test_pauses_grow_and_are_bounded() -> None:
-    pauses = [pause_s(attempt) for attempt in range(1, 1000)]
+    pauses = [backoff_s(attempt) for attempt in range(1, 1000)]
     assert pauses[:4] == [5, 20, 80, 320]
     assert pauses == sorted(pauses)
     assert pauses[-1] == 6 * 3600

@@ -62,7 +62,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
     age(rig, 31)
     file = rig.artifacts._path(digest)
     os.utime(file, (0, rig.clock.unix_s))
-    assert not rig.artifacts.remove_untouched(digest, rig.clock.unix_s - KEPT_S)
+    assert not rig.artifacts.remove_if_unused(digest, rig.clock.unix_s - KEPT_S)
     assert is_stored(rig, digest)
     rig.put(b"nobody names this")
     assert file.stat().st_atime > 0
@@ -77,9 +77,9 @@ def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: py
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(folder_module, "_give_back", killed)
+        patch.setattr(folder_module, "_restore", killed)
         with pytest.raises(KeyboardInterrupt):
-            rig.artifacts.remove_untouched(digest, int(file.stat().st_mtime))
+            rig.artifacts.remove_if_unused(digest, int(file.stat().st_mtime))
     assert not is_stored(rig, digest)
     rig.clock.unix_s = int(file.parent.stat().st_mtime)
     last = Block(9, "0x" + "01" * 32, "0x" + "02" * 32, rig.clock.unix_s)
