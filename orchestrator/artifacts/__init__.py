@@ -1,1 +1,1 @@
-"""Adapters, reports and specs under their digest."""
+"""The content-addressed artifact store for adapters, reports and task specs."""

@@ -1,12 +1,14 @@
-"""Artifacts in a bucket of an S3 server, for hubs on several machines.
+"""Artifact store in an S3 bucket, for hubs that run on several machines.
 
-    stored/DIGEST                      an artifact; it gets there in one request, after its digest was checked
-    wanted/DIGEST                      empty; its time is that of the last put
-    incoming/UPLOADER/DIGEST/OFFSET    a piece of an unfinished upload: any process can go on with it
-    removed/DIGEST                     what ``remove_if_unused`` has in hand
+Keys in the bucket:
 
-Bytes wait in a file without a name until they are checked, so a process that is killed leaves nothing.
-The server must show each write to the next read, as Amazon S3, MinIO and Ceph do.
+    stored/DIGEST                      a verified artifact, written in a single request
+    wanted/DIGEST                      empty marker; its timestamp is that of the last upload
+    incoming/UPLOADER/DIGEST/OFFSET    a chunk of an unfinished upload, which any process can resume
+    removed/DIGEST                     an artifact that `remove_if_unused` is deleting
+
+Uploads are staged in an unnamed temporary file until verified, so a killed process leaves nothing behind. The
+server must have read-after-write consistency, as Amazon S3, MinIO and Ceph do.
 """
 
 import hashlib
@@ -40,14 +42,14 @@ from orchestrator.artifacts.space import Space
 from orchestrator.common.errors import DigestMismatchError, NotFoundError, UnavailableError
 
 MAX_BYTES = 5 << 30
-"""What S3 takes in one request."""
+"""S3's limit for a single PUT request."""
 _CONFIG = Config(
     connect_timeout=5,
     read_timeout=30,
     retries={"mode": "standard", "total_max_attempts": 3},
     max_pool_connections=64,
     s3={"addressing_style": "path"},
-    # Many servers do not know Amazon's newer checksums, and an artifact's name is one.
+    # Many servers lack Amazon's newer checksums, and the digest already verifies the content.
     request_checksum_calculation="when_required",
     response_checksum_validation="when_required",
 )
@@ -62,9 +64,12 @@ _REMEDIES = {
 
 
 class BucketArtifactStore(ArtifactStore):
-    """``ArtifactStore`` at ``https://SERVER/BUCKET``. Every method raises Unavailable if the server fails.
+    """An `ArtifactStore` in S3. Every method raises `UnavailableError` if the server fails.
 
-    Without a ``credentials_file`` the key is found as AWS's own tools find it. Bytes wait in ``space``.
+    Args:
+        url: The bucket, as `https://SERVER/BUCKET`.
+        space: Local folder and limits for staging uploads.
+        credentials_file: AWS credentials file; the standard AWS lookup if None.
     """
 
     def __init__(self, url: str, space: Space, *, credentials_file: Path | None = None) -> None:
@@ -80,7 +85,7 @@ class BucketArtifactStore(ArtifactStore):
             self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """As ``ArtifactStore.put``."""
+        """Store an artifact. See `ArtifactStore.put`."""
         receiving.require_valid_digest(digest)
         with self._file(length_bytes or 0) as file:
             receiving.receive(file, chunks, self._space)
@@ -89,7 +94,10 @@ class BucketArtifactStore(ArtifactStore):
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """As ``ArtifactStore.append``. Of two pieces at a time one counts; the digest decides."""
+        """Add a chunk to a resumable upload. See `ArtifactStore.append`.
+
+        Of two concurrent chunks at the same offset one wins; the final digest check catches a wrong one.
+        """
         receiving.require_valid_digest(digest)
         receiving.require_size(upload_range.total_bytes, self._space)
         if self._has(digest) and self._want(digest):
@@ -120,13 +128,13 @@ class BucketArtifactStore(ArtifactStore):
         key: str,
         at: int,
     ) -> UploadProgress:
-        """Keep a piece under ``key``, or store the artifact if it is the last."""
+        """Store a chunk under `key`, or assemble and publish the artifact if it is the last chunk."""
         with self._file(upload_range.total_bytes) as file:
             file.seek(at)
             try:
                 receiving.receive(file, chunks, self._space, upload_range.max_bytes)
             finally:
-                # Also what came before its source failed.
+                # Keep a partial chunk too, so that the upload can resume after it.
                 if at < (reached := file.tell()) < upload_range.total_bytes:
                     file.seek(at)
                     self._call("put_object", Key=key, Body=file)
@@ -138,37 +146,37 @@ class BucketArtifactStore(ArtifactStore):
             return UploadProgress(reached, is_complete=True, is_new=self._publish(digest, file))
 
     def size_bytes(self, digest: str) -> int:
-        """The artifact's size. Raises NotFoundError."""
+        """Return an artifact's size, or raise `NotFoundError`."""
         with suppress(NotFoundError, DigestMismatchError):
             return int(
                 self._call("head_object", Key=f"stored/{receiving.require_valid_digest(digest)}")[
                     "ContentLength"
                 ]
             )
-        # An answer without a body does not tell a missing bucket from a missing artifact.
+        # A HEAD response cannot distinguish a missing bucket from a missing key.
         self._call("list_objects_v2", MaxKeys=1)
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The bytes in order, from ``start`` to ``stop``. Raises NotFoundError, before the first chunk."""
+        """Stream a byte range of an artifact. See `ArtifactStore.chunks`."""
         size_bytes = self.size_bytes(digest)
         return self._read(f"stored/{digest}", range(size_bytes)[start:stop])
 
     def usage(self) -> StoreUsage:
-        """How much is stored; what is still coming in is not counted."""
+        """Return the number and total size of complete artifacts."""
         sizes = [each["Size"] for each in self._list("stored/")]
         return StoreUsage(len(sizes), sum(sizes))
 
     def list_unused_since(self, unix_s: int) -> Iterator[str]:
-        """The digests of the artifacts that nobody has put since a time."""
-        # One that somebody copied into the bucket has no mark.
+        """Yield the digests of artifacts that were last uploaded before `unix_s`."""
+        # An artifact that was copied into the bucket by hand has no marker.
         stored, wanted = self._times_unix_s("stored/"), self._times_unix_s("wanted/")
         return (digest for digest, at in stored.items() if max(at, wanted.get(digest, 0)) < unix_s)
 
     def remove_if_unused(self, digest: str, unix_s: int) -> bool:
-        """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
+        """Delete an artifact unless it was uploaded again since `unix_s`. Return whether it was deleted."""
         with suppress(NotFoundError):
-            # Set aside first: who puts it from now on stores it anew, who did before is seen by the time.
+            # Move it first: a later upload stores it again, and an earlier one shows in the marker.
             self._move(f"stored/{digest}", f"removed/{digest}")
             if any(at >= unix_s for at in self._times_unix_s(f"wanted/{digest}").values()):
                 self.restore_interrupted_removals()
@@ -179,12 +187,12 @@ class BucketArtifactStore(ArtifactStore):
         return False
 
     def restore_interrupted_removals(self) -> None:
-        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
+        """Restore artifacts whose removal was interrupted. No removal may be running."""
         for each in self._list("removed/"):
             self._move(each["Key"], each["Key"].replace("removed/", "stored/", 1))
 
     def remove_stale_uploads(self, unix_s: int) -> None:
-        """Remove the pieces of unfinished uploads that came before a time."""
+        """Delete the chunks of unfinished uploads that arrived before `unix_s`."""
         for name, at in self._times_unix_s("incoming/").items():
             if at < unix_s:
                 self._call("delete_object", Key=f"incoming/{name}")
@@ -208,7 +216,7 @@ class BucketArtifactStore(ArtifactStore):
         return True
 
     def _want(self, digest: str) -> bool:
-        """Mark an artifact as wanted today; then look whether it is stored (see ``remove_if_unused``)."""
+        """Update an artifact's marker, then check that it is stored. `remove_if_unused` needs this order."""
         self._call("put_object", Key=f"wanted/{digest}", Body=b"")
         return self._has(digest)
 
@@ -230,7 +238,7 @@ class BucketArtifactStore(ArtifactStore):
             self._call("delete_object", Key=each["Key"])
 
     def _times_unix_s(self, prefix: str) -> dict[str, float]:
-        """When each object was written, by what follows the prefix in its key."""
+        """Return each object's modification time, keyed by the rest of its key."""
         found = self._list(prefix)
         return {each["Key"].removeprefix(prefix): each["LastModified"].timestamp() for each in found}
 
@@ -250,7 +258,7 @@ class BucketArtifactStore(ArtifactStore):
         except CaBundleError as error:
             raise UnavailableError(str(error)) from error
         except (ClientError, BotoCoreError) as error:
-            # By its code alone: the server's words may repeat the key's name.
+            # Report only the code, because the server's message may contain the access key id.
             code = error.response["Error"]["Code"] if isinstance(error, ClientError) else type(error).__name__
             if code in ("404", "NoSuchKey"):
                 raise NotFoundError(f"{self._name} does not hold it") from None

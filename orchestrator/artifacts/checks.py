@@ -1,4 +1,4 @@
-"""A task's spec and adapters in the store, held against what is said of them."""
+"""Validation of stored task specs and adapters."""
 
 from contextlib import closing
 
@@ -10,16 +10,17 @@ from orchestrator.common.errors import NotFoundError, UnprocessableError
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
-    """Refuse terms with which no round could be played.
+    """Check that a task's spec and initial adapter are stored, valid, and consistent with its terms.
 
     Raises:
-        UnprocessableError: the spec or the initial adapter is not stored, or the terms contradict the spec.
-        ProtocolError: the spec or the initial adapter is not what it should be.
+        UnprocessableError: An artifact is missing, or the terms contradict the spec.
+        ProtocolError: The spec or the initial adapter is invalid.
     """
     spec = load_spec(artifacts, terms.spec_digest)
     if spec.initial_adapter_digest != terms.initial_adapter_digest:
         raise UnprocessableError(
-            f"the spec's initial adapter is {spec.initial_adapter_digest}, not {terms.initial_adapter_digest}",
+            f"the spec's initial adapter is {spec.initial_adapter_digest}, "
+            f"not {terms.initial_adapter_digest}",
             code="wrong_terms",
         )
     if (fewest := min(terms.proposers, terms.min_seats)) < (needed := spec.aggregation.min_contributions):
@@ -32,11 +33,11 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
 
 
 def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
-    """A spec from the store.
+    """Read and parse a task spec from the store.
 
     Raises:
-        UnprocessableError: it is not stored, or its bytes are not the canonical ones.
-        InvalidTaskSpecError: it is no spec.
+        UnprocessableError: The spec is missing, or is not canonical JSON.
+        InvalidTaskSpecError: It is not a valid spec.
     """
     try:
         data = artifacts.read(spec_digest, MAX_SPEC_BYTES)
@@ -54,11 +55,16 @@ def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
 
 
 def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: str) -> None:
-    """Refuse a stored adapter that breaks the manifest.
+    """Check that a stored adapter has exactly the tensors of a manifest.
+
+    Args:
+        artifacts: The store.
+        manifest: Expected tensor names, shapes and dtypes.
+        digest: The adapter's digest.
 
     Raises:
-        UnprocessableError: it is not stored.
-        InvalidAdapterError: it is not an adapter of this manifest.
+        UnprocessableError: The adapter is not stored.
+        InvalidAdapterError: It does not match the manifest.
     """
     try:
         with closing(artifacts.chunks(digest)) as chunks:

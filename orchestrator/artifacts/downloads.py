@@ -1,4 +1,4 @@
-"""Artifacts on their way out: a few of each member at a time, for each holds a file and a connection."""
+"""Limits concurrent downloads per account, since each holds a file and a connection."""
 
 import threading
 from collections import Counter
@@ -13,15 +13,15 @@ _LATER_S = 5
 
 
 class Downloads:
-    """Counts them, from the first piece to the last."""
+    """Counts the downloads in progress. Thread-safe."""
 
     def __init__(self) -> None:
         self._per_account = Counter[str]()
-        # The pieces are read by threads.
+        # Chunks are read in worker threads.
         self._lock = threading.Lock()
 
     def limit(self, principal: Principal, chunks: Generator[bytes]) -> Generator[bytes]:
-        """Yield an empty piece once the download has a slot, then ``chunks``; closing frees the slot.
+        """Yield an empty chunk once the download has a slot, then `chunks`. Closing frees the slot.
 
         Raises:
             TooManyRequestsError: The principal has reached its limit of concurrent downloads.
@@ -29,7 +29,7 @@ class Downloads:
         account, limit = principal.account, MAX_PER_PRINCIPAL[principal.role]
         with self._lock:
             if self._per_account[account] >= limit:
-                raise TooManyRequestsError(f"you read {limit} artifacts already; wait for one", _LATER_S)
+                raise TooManyRequestsError(f"at most {limit} concurrent downloads are allowed", _LATER_S)
             self._per_account[account] += 1
         try:
             yield b""

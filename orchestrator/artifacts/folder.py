@@ -1,8 +1,7 @@
-"""Artifacts as files named by their SHA-256, in sub-folders by the first two digits.
+"""Artifact store in a folder. Files are named by their SHA-256, in subfolders by its first two digits.
 
-A file appears under its name only when it is complete, checked and on disk: it is written under a temporary
-name, synced and renamed, so that a crash leaves a stray temporary file at worst. What an upload in pieces has
-sent so far lies beside the temporary files, one file for each uploader and digest.
+A file is written under a temporary name, verified, synced and then renamed, so a crash leaves at most a stray
+temporary file. Resumable uploads keep one partial file per uploader and digest.
 """
 
 import hashlib
@@ -33,9 +32,13 @@ _SET_ASIDE = ".removed"
 
 
 class FolderArtifactStore(ArtifactStore):
-    """``ArtifactStore`` in one folder.
+    """An `ArtifactStore` in a local folder.
 
-    ``quota_bytes`` bounds all files together; ``reserve_bytes`` of the disk stay free.
+    Args:
+        folder: Root of the store.
+        limit_bytes: Maximum size of one artifact.
+        quota_bytes: Maximum total size; None for no quota.
+        reserve_bytes: Disk space that must stay free.
     """
 
     def __init__(
@@ -45,7 +48,7 @@ class FolderArtifactStore(ArtifactStore):
         self._space = Space(folder, limit_bytes, quota_bytes, reserve_bytes)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """As ``ArtifactStore.put``."""
+        """Store an artifact. See `ArtifactStore.put`."""
         path = self._path(digest)
         receiving.require_room(length_bytes or 0, self._space)
         with disk_errors():
@@ -62,7 +65,7 @@ class FolderArtifactStore(ArtifactStore):
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """As ``ArtifactStore.append``."""
+        """Add a chunk to a resumable upload. See `ArtifactStore.append`."""
         path = self._path(digest)
         receiving.require_size(upload_range.total_bytes, self._space)
         if _touch(path):
@@ -84,25 +87,25 @@ class FolderArtifactStore(ArtifactStore):
         return UploadProgress(upload_range.total_bytes, is_complete=True, is_new=is_new)
 
     def size_bytes(self, digest: str) -> int:
-        """The artifact's size. Raises NotFoundError."""
+        """Return an artifact's size, or raise `NotFoundError`."""
         with suppress(FileNotFoundError, DigestMismatchError):
             return self._path(digest).stat().st_size
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The bytes in order, from ``start`` to ``stop``. Raises NotFoundError, before the first chunk."""
+        """Stream a byte range of an artifact. See `ArtifactStore.chunks`."""
         size_bytes = self.size_bytes(digest)
         return self._read_chunks(digest, start, size_bytes if stop is None else min(stop, size_bytes))
 
     def usage(self) -> StoreUsage:
-        """How much is stored; what is still coming in is not counted. Raises Unavailable."""
+        """Return the number and total size of complete artifacts."""
         with disk_errors():
             folders = self._folder.iterdir() if self._folder.exists() else ()
             sizes = [size for folder in folders if folder.match(_SUB_FOLDERS) for size in file_sizes(folder)]
         return StoreUsage(len(sizes), sum(sizes))
 
     def list_unused_since(self, unix_s: int) -> Iterator[str]:
-        """The digests of the artifacts that nobody has put since a time."""
+        """Yield the digests of artifacts that were last uploaded before `unix_s`."""
         for folder in sorted(self._folder.glob(_SUB_FOLDERS)):
             for file in sorted(folder.iterdir()):
                 with suppress(FileNotFoundError):
@@ -110,9 +113,9 @@ class FolderArtifactStore(ArtifactStore):
                         yield "0x" + file.name
 
     def remove_if_unused(self, digest: str, unix_s: int) -> bool:
-        """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
+        """Delete an artifact unless it was uploaded again since `unix_s`. Return whether it was deleted."""
         path = self._path(digest)
-        # Set aside first: whoever puts it from now on stores it anew, whoever did before is seen by the time.
+        # Move it first: a later upload stores it again, and an earlier one shows in its mtime.
         aside = self._parts_folder() / f"{path.name}{_SET_ASIDE}"
         try:
             path.rename(aside)
@@ -125,12 +128,12 @@ class FolderArtifactStore(ArtifactStore):
         return True
 
     def restore_interrupted_removals(self) -> None:
-        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
+        """Restore artifacts whose removal was interrupted. No removal may be running."""
         for aside in self._parts_folder().glob(f"*{_SET_ASIDE}"):
             _restore(aside, self._path("0x" + aside.name.removesuffix(_SET_ASIDE)))
 
     def remove_stale_uploads(self, unix_s: int) -> None:
-        """Remove what unfinished uploads have left, if nothing came since a time."""
+        """Delete unfinished uploads that have made no progress since `unix_s`."""
         for file in self._parts_folder().iterdir():
             with suppress(FileNotFoundError):
                 if file.stat().st_mtime < unix_s:
@@ -138,7 +141,7 @@ class FolderArtifactStore(ArtifactStore):
 
     @contextmanager
     def _part_of(self, digest: str, uploader: str) -> Iterator[tuple[Path, FileIO]]:
-        """The uploader's file for a digest, for one caller alone; the lock ends with its process."""
+        """Open and lock the partial file of an upload. The lock is released if the process dies."""
         owner = hashlib.sha256(uploader.encode()).hexdigest()[:16]
         part = self._parts_folder() / f"{digest[2:]}.{owner}.part"
         if not part.exists():
@@ -154,7 +157,7 @@ class FolderArtifactStore(ArtifactStore):
                 is_current = False
             if not is_current:
                 raise ConflictError(
-                    "another piece of this upload is on its way; ask again when it is done",
+                    "another chunk of this upload is in progress; retry when it has finished",
                     code="upload_under_way",
                 )
             yield part, file
@@ -168,7 +171,7 @@ class FolderArtifactStore(ArtifactStore):
                 yield chunk
 
     def _publish(self, temporary: Path, path: Path) -> bool:
-        """Give a finished file its name; False when the name is taken, then by the same bytes."""
+        """Move a verified file into place. Return False if the artifact was already stored."""
         if _touch(path):
             temporary.unlink(missing_ok=True)
             return False
@@ -195,7 +198,7 @@ def _rename_durably(file: Path, path: Path) -> None:
 
 
 def _restore(aside: Path, path: Path) -> None:
-    """Undo that an artifact was set aside, also on a full disk; somebody may have stored it anew."""
+    """Move an artifact back, unless it was uploaded again meanwhile. Works on a full disk."""
     if _touch(path):
         aside.unlink(missing_ok=True)
     else:
@@ -203,7 +206,7 @@ def _restore(aside: Path, path: Path) -> None:
 
 
 def _touch(path: Path) -> bool:
-    """Mark a stored file as wanted today; False when it is not stored."""
+    """Update a stored file's mtime. Return False if it does not exist."""
     try:
         os.utime(path)
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""Grants: tokens with which a drawn node fetches a round's files, and a proposer stores its own.
+"""Grants: tokens with which a drawn node downloads a round's artifacts, and a proposer uploads its own.
 
-The coordinator hands them out with its questions. However many a node gets, what it can store in a round is
-bounded: so many files, each no larger than an adapter or a report.
+The round coordinator sends them with its requests. However many grants a node gets, it can upload only a few
+files per round, none larger than an adapter or a report.
 """
 
 from dataclasses import dataclass
@@ -24,29 +24,35 @@ from orchestrator.web.access.principal import GRANT, Principal
 
 OPERATIONS = ("get_artifact", "get_artifact_size", "put_artifact")
 TTL_S = 7 * 86_400
-"""A node whose grant has ended says so, and gets another."""
+"""A node whose grant has expired asks the coordinator for a new one."""
 MAX_FILES = 4
-"""An adapter and its report; and both again, for a node that trains anew after a reorganisation."""
+"""An adapter and its report, twice: a node may have to train again after a reorganisation."""
 
 
 @dataclass(frozen=True)
 class Grants:
-    """Gives grants, and holds uploads to them."""
+    """Creates grants, and checks uploads against them."""
 
     database: Database
     artifacts: ArtifactStore
     tokens: TokenService
 
     def create(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
-        """A grant for an open round, in the place of the node's last one for the task.
+        """Create a node's grant for an open round, revoking its previous grant for the task.
 
-        A node that was dismissed after the draw gets one too, so that the coordinator carries on.
-        Like all of that node's tokens, it does not authenticate.
+        A node that was dismissed after the draw gets a grant too, so that the coordinator carries on. Like
+        all of that node's tokens, it does not authenticate.
+
+        Args:
+            task: Task number.
+            round_number: Round number.
+            node: Address of a drawn node.
+            by: The caller, from whom the grant is derived.
 
         Raises:
-            NotFoundError: the chain has no such round.
-            ConflictError: it is closed.
-            NotAllowedError: it has not drawn the node.
+            NotFoundError: The round does not exist.
+            ConflictError: It is closed.
+            NotAllowedError: The node was not drawn.
         """
         with self.database.read() as unit:
             state, terms = require_round(unit, task, round_number), require_task(unit, task).terms
@@ -74,11 +80,16 @@ class Grants:
         return GrantResponse(secret=token.secret)
 
     def authorize_upload(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
-        """Count a file against a node's grant, before any of it is stored.
+        """Count an upload against a node's grant, before any of it is stored.
+
+        Args:
+            principal: The uploading node.
+            digest: The artifact's digest.
+            size_bytes: Its announced size, or None if unknown.
 
         Raises:
-            NotAllowedError: the token is no proposer's grant, or the node has begun its files for the round.
-            TooLargeError: the file is larger than an adapter, or does not say how large it is.
+            NotAllowedError: The token is not a proposer's grant, or its files for the round are used up.
+            TooLargeError: The size is unknown, or larger than an adapter.
         """
         with self.database.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))
@@ -87,7 +98,7 @@ class Grants:
                     "a node stores files only with the grant of a proposer", code="no_grant"
                 )
             if size_bytes is None or size_bytes > grant.max_bytes:
-                raise TooLargeError(f"a file of this round says its length, {grant.max_bytes} bytes at most")
+                raise TooLargeError(f"an upload must state its size, at most {grant.max_bytes} bytes")
             if (file := logged_digest(digest)) not in grant.files:
                 if len(grant.files) >= MAX_FILES:
                     raise NotAllowedError(

@@ -1,4 +1,4 @@
-"""Artifacts: what a store of them takes, gives and refuses."""
+"""The artifact store's interface and errors."""
 
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass
@@ -16,14 +16,14 @@ class StorageFullError(OrchestratorError):
 
 
 class ChunkLengthError(UnprocessableError):
-    """The body has not the length that the piece said."""
+    """The request body's length does not match its `Content-Range`."""
 
     code = "wrong_chunk_length"
 
 
 @dataclass(frozen=True)
 class UploadRange:
-    """Bytes ``start`` to ``stop`` of an artifact; ``start`` None asks how far it is."""
+    """The byte range `[start, stop)` of an upload. A `start` of None only queries the progress."""
 
     start: int | None
     stop: int
@@ -31,13 +31,13 @@ class UploadRange:
 
     @property
     def max_bytes(self) -> int:
-        """How many bytes come with it."""
+        """Number of bytes in the range."""
         return 0 if self.start is None else self.stop - self.start
 
 
 @dataclass(frozen=True)
 class UploadProgress:
-    """How far an upload is; complete means that the artifact is stored, new that it was not before."""
+    """Progress of a resumable upload. `is_new` is true if this request added the artifact to the store."""
 
     offset_bytes: int
     is_complete: bool
@@ -46,53 +46,74 @@ class UploadProgress:
 
 @dataclass(frozen=True)
 class StoreUsage:
-    """What the artifact store holds."""
+    """Number and total size of stored artifacts."""
 
     artifacts: int
     size_bytes: int
 
 
 class ArtifactStore(Protocol):
-    """Bytes under their own SHA-256; what is stored never changes."""
+    """Immutable storage for files, addressed by their SHA-256."""
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Store the bytes under their digest; True when they were not there before.
+        """Store an artifact. On any error, nothing is stored.
 
-        ``length_bytes`` says how many will come, where that is known.
+        Args:
+            digest: Expected SHA-256, as 0x-prefixed hex.
+            chunks: The content.
+            length_bytes: Its size if known, so that a lack of space is detected early.
+
+        Returns:
+            Whether the artifact is new.
 
         Raises:
-            DigestMismatchError: the bytes have another digest, or the name is none; nothing is stored.
-            TooLargeError: more bytes than the limit; nothing is stored.
-            StorageFullError: there is no room for them; nothing is stored.
+            DigestMismatchError: The content does not match the digest.
+            TooLargeError: It exceeds the size limit.
+            StorageFullError: The quota or disk is full.
         """
 
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a piece to what an uploader has sent of an artifact; the last piece stores it.
+        """Add a chunk to a resumable upload. The last chunk verifies and stores the artifact.
 
-        What arrived of a piece is kept when its source fails, so that the upload can go on from there.
+        If the source fails midway, the bytes received so far are kept. The errors of `put` discard the
+        upload.
+
+        Args:
+            digest: Expected SHA-256 of the whole artifact.
+            uploader: The uploader's account; each has its own partial uploads.
+            upload_range: Where the chunk belongs.
+            chunks: The chunk's content.
 
         Raises:
-            ConflictError: the piece does not begin where the upload stands, another is on its way, or the
-                uploader has begun too many uploads; nothing is added.
-            ChunkLengthError: more bytes than the piece said; what was sent so far is forgotten.
-            DigestMismatchError, TooLargeError, StorageFullError: as ``put``; what was sent so far is
-                forgotten.
+            ConflictError: The offset is wrong, another chunk is in progress, or too many uploads are
+                unfinished.
+            ChunkLengthError: There are more bytes than announced. The upload is discarded.
         """
 
     def size_bytes(self, digest: str) -> int:
-        """The artifact's size.
-
-        Raises:
-            NotFoundError: it is not stored.
-        """
+        """Return an artifact's size, or raise `NotFoundError`."""
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """The artifact's bytes in order, from ``start`` to ``stop``; NotFoundError before the first chunk."""
+        """Stream a byte range of an artifact.
+
+        Args:
+            digest: The artifact's digest.
+            start: First byte.
+            stop: End of the range, exclusive; the end of the artifact if None.
+
+        Raises:
+            NotFoundError: The artifact is not stored. Raised by this call, before streaming starts.
+        """
 
     def read(self, digest: str, limit_bytes: int) -> bytes:
-        """The whole artifact. Raises NotFoundError, or TooLargeError when it is larger than the limit."""
+        """Read a whole artifact into memory.
+
+        Raises:
+            NotFoundError: It is not stored.
+            TooLargeError: It is larger than `limit_bytes`.
+        """
         if (size_bytes := self.size_bytes(digest)) > limit_bytes:
             raise TooLargeError(
                 f"artifact {digest} has {size_bytes} bytes, at most {limit_bytes} are expected"
@@ -100,16 +121,16 @@ class ArtifactStore(Protocol):
         return b"".join(self.chunks(digest))
 
     def usage(self) -> StoreUsage:
-        """How much is stored; what is still coming in is not counted. Raises Unavailable."""
+        """Return the number and total size of complete artifacts."""
 
     def list_unused_since(self, unix_s: int) -> Iterator[str]:
-        """The digests of the artifacts that nobody has put since a time."""
+        """Yield the digests of artifacts that were last uploaded before `unix_s`."""
 
     def remove_if_unused(self, digest: str, unix_s: int) -> bool:
-        """Remove an artifact, unless somebody has put it since a time; whether it is gone."""
+        """Delete an artifact unless it was uploaded again since `unix_s`. Return whether it was deleted."""
 
     def restore_interrupted_removals(self) -> None:
-        """Give back what a ``remove_if_unused`` had in hand when its process died; none may be at work."""
+        """Restore artifacts whose removal was interrupted by a crash. No removal may be running."""
 
     def remove_stale_uploads(self, unix_s: int) -> None:
-        """Remove what unfinished uploads have left, if nothing came since a time."""
+        """Delete unfinished uploads that have made no progress since `unix_s`."""

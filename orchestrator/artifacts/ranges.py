@@ -1,4 +1,4 @@
-"""Byte ranges (RFC 9110, section 14): one range of a download, one piece of an upload."""
+"""Parsing of `Range` and `Content-Range` headers (RFC 9110, section 14)."""
 
 import re
 
@@ -12,9 +12,16 @@ _CONTENT_RANGE = re.compile(r"bytes (?:(\d{1,18})-(\d{1,18})|\*)/(\d{1,18})")
 
 
 def parse_range(request: Request, tag: str, size_bytes: int) -> range | None:
-    """The one range that is asked for; None for the whole, also where several are asked for.
+    """Parse the byte range that a download requests.
 
-    A range that cannot be satisfied is empty. ``If-Range`` of another version asks for the whole.
+    Args:
+        request: The request, with optional `Range` and `If-Range` headers.
+        tag: The artifact's entity tag.
+        size_bytes: The artifact's size.
+
+    Returns:
+        The range, which is empty if it cannot be satisfied. None means the whole artifact, also for multiple
+        ranges or an `If-Range` that does not match.
     """
     match = _RANGE.fullmatch(request.headers.get("Range", "").strip())
     if match is None or request.headers.get("If-Range", tag) != tag or match[1] == match[2] == "":
@@ -29,11 +36,11 @@ def parse_range(request: Request, tag: str, size_bytes: int) -> range | None:
 
 
 def parse_content_range(request: Request) -> UploadRange | None:
-    """The piece that the body is, by ``Content-Range``; None when it is the whole.
+    """Parse an upload's `Content-Range`. Return None if the body is the whole artifact.
 
     Raises:
-        UnprocessableError: it cannot be read.
-        ChunkLengthError: ``Content-Length`` says otherwise.
+        UnprocessableError: The header is malformed.
+        ChunkLengthError: It contradicts `Content-Length`.
     """
     header = request.headers.get("Content-Range")
     if header is None:
@@ -41,7 +48,7 @@ def parse_content_range(request: Request) -> UploadRange | None:
     match = _CONTENT_RANGE.fullmatch(header.strip())
     if match is None:
         raise UnprocessableError(
-            "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to ask how far",
+            "Content-Range is `bytes FIRST-LAST/TOTAL`, or `bytes */TOTAL` to query the progress",
             code="invalid_content_range",
         )
     total_bytes = int(match[3])
@@ -61,6 +68,6 @@ def parse_content_range(request: Request) -> UploadRange | None:
 
 
 def content_length(request: Request) -> int | None:
-    """How long the body says that it is."""
+    """Return the request's `Content-Length`, or None if it is missing or invalid."""
     text = request.headers.get("Content-Length", "")
     return int(text) if re.fullmatch(r"\d{1,18}", text) else None

@@ -1,4 +1,4 @@
-"""Bytes on their way into a store: written to a file within bounds, and held against their name."""
+"""Writing and validation of uploads, shared by the folder and S3 stores."""
 
 import errno
 import hashlib
@@ -14,7 +14,7 @@ from orchestrator.common.errors import ConflictError, DigestMismatchError, TooLa
 
 CHUNK_BYTES = 1 << 20
 MAX_UNFINISHED_UPLOADS = 32
-"""Uploads in pieces that one uploader may have begun."""
+"""Per uploader."""
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
@@ -25,18 +25,27 @@ def receive(
     max_bytes: int | None = None,
     sha256: "hashlib._Hash | None" = None,
 ) -> None:
-    """Write an artifact or a piece, and bring it to the disk; also what came before its source failed.
+    """Write chunks to a file and sync it, even if the source fails midway.
+
+    Args:
+        file: Unbuffered file to write to.
+        chunks: The content.
+        space: Size limit and quota to enforce while writing.
+        max_bytes: Announced length, if this is one chunk of a resumable upload.
+        sha256: Hash to update with the content.
 
     Raises:
-        TooLargeError, ChunkLengthError, StorageFullError, Unavailable: and whatever the source raises.
+        TooLargeError: The content exceeds the size limit.
+        ChunkLengthError: It is longer than `max_bytes`.
+        StorageFullError: The quota or disk is full.
     """
     written_bytes = checked_bytes = 0
     try:
-        # Errors of the chunks' source are not the disk's.
+        # Iterate outside `disk_errors`, so that the source's errors are not blamed on the disk.
         for chunk in chunks:
             written_bytes += len(chunk)
             if max_bytes is not None and written_bytes > max_bytes:
-                raise ChunkLengthError(f"the piece has more than the {max_bytes} bytes that it said")
+                raise ChunkLengthError(f"the chunk is longer than the announced {max_bytes} bytes")
             require_size(written_bytes, space)
             if sha256 is not None:
                 sha256.update(chunk)
@@ -50,32 +59,32 @@ def receive(
 
 
 def require_size(size_bytes: int, space: Space) -> None:
-    """Raises TooLargeError where no artifact may have so many bytes."""
+    """Raise `TooLargeError` if a size exceeds the limit for one artifact."""
     if size_bytes > space.limit_bytes:
         raise TooLargeError(f"an artifact has at most {space.limit_bytes} bytes")
 
 
 def require_room(more_bytes: int, space: Space) -> None:
-    """Raises StorageFullError, Unavailable."""
+    """Raise `StorageFullError` unless the quota and disk have room for `more_bytes`."""
     with disk_errors():
         space.require(more_bytes)
 
 
 def require_valid_digest(digest: str) -> str:
-    """The digest. Raises DigestMismatchError where it is none."""
+    """Return the digest, or raise `DigestMismatchError` if it is malformed."""
     if not is_digest(digest):
         raise DigestMismatchError(f"{digest[:80]!r} is not a digest: 0x and 64 lower-case hex digits")
     return digest
 
 
 def require_digest(sha256: "hashlib._Hash", digest: str) -> None:
-    """Raises DigestMismatchError."""
+    """Raise `DigestMismatchError` unless the hash equals the digest."""
     if "0x" + sha256.hexdigest() != digest:
         raise DigestMismatchError(f"the bytes have the SHA-256 0x{sha256.hexdigest()}, not {digest}")
 
 
 def require_offset(start: int | None, offset_bytes: int) -> None:
-    """Raises ConflictError for a piece that does not begin where its upload stands."""
+    """Raise `ConflictError` if a chunk does not start at the upload's current offset."""
     if start not in (None, offset_bytes):
         raise ConflictError(
             f"{offset_bytes} bytes were uploaded so far; go on from there", code="wrong_offset"
@@ -83,14 +92,14 @@ def require_offset(start: int | None, offset_bytes: int) -> None:
 
 
 def require_few_uploads(others: int) -> None:
-    """Raises ConflictError for an uploader who has so many other uploads that are unfinished."""
+    """Raise `ConflictError` if the uploader already has the maximum number of unfinished uploads."""
     if others >= MAX_UNFINISHED_UPLOADS:
         raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 
 
 @contextmanager
 def disk_errors() -> Iterator[None]:
-    """Turn the block's OSError into StorageFullError or Unavailable."""
+    """Translate an `OSError` in the block into `StorageFullError` or `UnavailableError`."""
     try:
         yield
     except OSError as error:
@@ -100,7 +109,7 @@ def disk_errors() -> Iterator[None]:
 
 
 def _write_all(file: FileIO, chunk: bytes) -> None:
-    # Not buffered: what a full disk refuses is known at once, and not when the file is closed.
+    # Unbuffered, so that a full disk is noticed now and not on close.
     left = memoryview(chunk)
     while left:
         with disk_errors():

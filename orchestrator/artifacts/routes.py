@@ -1,4 +1,4 @@
-"""Artifacts: bytes under their SHA-256, streamed both ways, in pieces if wanted."""
+"""REST endpoints for streaming and resumable artifact uploads and downloads."""
 
 from http import HTTPStatus
 from typing import Annotated, Any
@@ -33,7 +33,7 @@ ContentRangeHeader = Annotated[
     str | None,
     Header(
         alias="Content-Range",
-        description="the body is `bytes FIRST-LAST/TOTAL`; without a body, `bytes */TOTAL` asks how far",
+        description="the body is `bytes FIRST-LAST/TOTAL`; without a body, `bytes */TOTAL` queries progress",
     ),
 ]
 
@@ -45,7 +45,7 @@ ContentRangeHeader = Annotated[
     responses={
         200: {"model": ArtifactResponse, "description": "It is stored already."},
         507: {},
-        202: {"model": ArtifactResponse, "description": "The piece is kept; `Upload-Offset` is the next."},
+        202: {"model": ArtifactResponse, "description": "Chunk stored; continue at `Upload-Offset`."},
     },
     openapi_extra={"requestBody": {"content": _CONTENT, "required": True}},
 )
@@ -57,10 +57,10 @@ async def put_artifact(
     principal: Caller,
     _: ContentRangeHeader = None,
 ) -> ArtifactResponse:
-    """Store the body under its digest: 201 when it is new, 200 when it is there already.
+    """Upload an artifact. Returns 201 if it is new, and 200 if it was already stored.
 
-    A large artifact may come in pieces, each with `Content-Range`, in order; an upload that broke off goes on
-    from `Upload-Offset`, which `Content-Range: bytes */TOTAL` without a body asks for.
+    Large artifacts can be sent in consecutive chunks with `Content-Range`. To resume an interrupted upload,
+    send `Content-Range: bytes */TOTAL` without a body and continue from the response's `Upload-Offset`.
     """
     uploads: Uploads = request.app.state.uploads
     upload_range = parse_content_range(request)
@@ -87,7 +87,7 @@ async def put_artifact(
 
 @router.head("/{digest}", operation_id="get_artifact_size", response_class=ClosingStream, responses=_BYTES)
 def get_artifact_size(digest: DigestInPath, services: ServicesOfApp, principal: Caller) -> Response:
-    """Whether it is stored, and its size; for whom, as in reading it."""
+    """Get an artifact's size. The permissions are the same as for downloading it."""
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     return Response(headers=_headers(digest, size_bytes), media_type=_MEDIA_TYPE)
 
@@ -99,7 +99,7 @@ def get_artifact_size(digest: DigestInPath, services: ServicesOfApp, principal: 
     responses={
         **_BYTES,
         206: {"content": _CONTENT, "description": "The range that was asked for."},
-        304: {"description": "The caller has it already."},
+        304: {"description": "Not modified."},
         416: {},
     },
 )
@@ -111,7 +111,7 @@ def get_artifact(
     _: RangeHeader = None,
     __: IfRangeHeader = None,
 ) -> Response:
-    """The bytes, or one range of them. Readers get only what the chain has made public."""
+    """Download an artifact or a byte range. Only admins and the coordinator can read unpublished ones."""
     downloads: Downloads = request.app.state.downloads
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     headers, store = _headers(digest, size_bytes), services[ArtifactService].store

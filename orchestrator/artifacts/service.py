@@ -1,4 +1,4 @@
-"""Artifacts in and out; most may have only what the chain has made public."""
+"""Access control, quotas and auditing for artifact uploads and downloads."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -16,28 +16,35 @@ from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
 UPLOAD = "put_artifact"
-"""The operation that the audit log has for an artifact's arrival."""
+"""The operation under which uploads appear in the audit log."""
 
 
 @dataclass(frozen=True)
 class ArtifactService:
-    """The store behind the API."""
+    """Applies permissions and quotas in front of the artifact store."""
 
     database: Database
     store: ArtifactStore
     grants: Grants
     clock: Clock
     daily_bytes: int
-    """What one caller may store in a day."""
+    """Upload quota per account and day."""
 
     def put(
         self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
     ) -> bool:
-        """Store bytes under their digest; True when they are new.
+        """Store an artifact for a caller, and return whether it is new.
+
+        Also raises the errors of `Grants.authorize_upload` and `ArtifactStore.put`.
+
+        Args:
+            digest: Expected SHA-256.
+            principal: The uploader.
+            chunks: The content.
+            length_bytes: Its size, if known.
 
         Raises:
-            TooManyRequestsError: the caller has stored all that it may today.
-            OrchestratorError: as ``Grants.require`` and ``ArtifactStore.put``.
+            TooManyRequestsError: The caller's daily quota is used up.
         """
         self._require_allowance(principal, digest, length_bytes)
         is_new = self.store.put(digest, chunks, length_bytes)
@@ -47,7 +54,14 @@ class ArtifactService:
     def append(
         self, digest: str, principal: Principal, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a piece to what the caller has sent. Errors as ``put`` and ``ArtifactStore.append``."""
+        """Add a chunk to a caller's resumable upload. Raises like `put` and `ArtifactStore.append`.
+
+        Args:
+            digest: Expected SHA-256 of the whole artifact.
+            principal: The uploader.
+            upload_range: Where the chunk belongs.
+            chunks: The chunk's content.
+        """
         self._require_allowance(principal, digest, upload_range.total_bytes)
         progress = self.store.append(digest, principal.account, upload_range, chunks)
         if progress.is_complete:
@@ -55,7 +69,7 @@ class ArtifactService:
         return progress
 
     def _require_allowance(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
-        """Before anything is stored. A day's last artifact may go beyond it: only the store judges sizes."""
+        """Check quota and grant before storing anything. The day's last upload may overshoot the quota."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             usage = unit[UsageRepository].today(principal.account, now_unix_s)
@@ -65,10 +79,7 @@ class ArtifactService:
             self.grants.authorize_upload(principal, digest, size_bytes)
 
     def _note(self, digest: str, principal: Principal, *, is_new: bool) -> None:
-        """Have the audit log say that an artifact is there now.
-
-        Also of one that is there already when the log does not say so: whoever stored it died before.
-        """
+        """Audit an upload, also of an existing artifact whose first uploader died before being audited."""
         if not is_new:
             with self.database.read() as unit:
                 if unit[AuditRepository].has_entry(UPLOAD, logged_digest(digest)):
@@ -79,17 +90,17 @@ class ArtifactService:
             unit.note_change()
 
     def size_bytes(self, digest: str, principal: Principal) -> int:
-        """An artifact's size, for whoever may read it.
+        """Return an artifact's size, if the caller may read it.
 
         Raises:
-            NotAllowedError: the chain has not made it public, and the caller is no coordinator.
-            NotFoundError: it is not stored.
+            NotAllowedError: It is not yet public on chain, and the caller may not read unpublished artifacts.
+            NotFoundError: It is not stored.
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:
                 is_public = unit[ProjectionRepository].references_digest(digest)
             if not is_public:
-                # Said for unknown digests too: what is stored is nobody's business before it is public.
+                # The same error for unknown digests, so that sealed proposals cannot be probed.
                 raise NotAllowedError(
                     "this artifact is not public: the chain does not name it", code="not_public_yet"
                 )

@@ -1,4 +1,4 @@
-"""How much room a folder of artifacts has."""
+"""Disk space limits of an artifact folder."""
 
 import os
 import shutil
@@ -11,23 +11,18 @@ from orchestrator.artifacts.ports import StorageFullError
 
 @dataclass(frozen=True)
 class Space:
-    """Refuses what would exceed a quota, or use up what must stay free of the disk."""
+    """A folder's size limit per artifact, its total quota, and the disk space that must stay free."""
 
     CHECK_EVERY_BYTES = 8 << 20
-    """An upload asks again after so many bytes: others write at the same time."""
+    """Uploads check the free space again at this interval, since others write concurrently."""
 
     folder: Path
     limit_bytes: int
-    """Of one artifact."""
     quota_bytes: int | None = None
     reserve_bytes: int = 0
 
     def require(self, more_bytes: int) -> None:
-        """Refuse ``more_bytes`` beside what is in the folder, unfinished uploads included.
-
-        Raises:
-            StorageFullError: there is no room for them.
-        """
+        """Raise `StorageFullError` unless `more_bytes` fit, counting unfinished uploads too."""
         if self.quota_bytes is not None:
             used_bytes = sum(file_sizes(self.folder))
             if used_bytes + more_bytes > self.quota_bytes:
@@ -45,7 +40,7 @@ class Space:
 
 
 def file_sizes(folder: Path) -> Iterator[int]:
-    """The bytes of each file below a folder; what vanishes meanwhile is left out."""
+    """Yield the size of each file below a folder, skipping files that are deleted meanwhile."""
     try:
         entries = os.scandir(folder)
     except FileNotFoundError:

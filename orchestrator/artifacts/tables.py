@@ -1,4 +1,4 @@
-"""The table of grants."""
+"""Database table for grants."""
 
 from sqlalchemy import JSON
 from sqlalchemy.orm import Mapped, mapped_column
@@ -7,7 +7,7 @@ from orchestrator.database.base import Address, Record
 
 
 class Grant(Record):
-    """What a node may store in the newest round of a task that drew it, and what it has begun to."""
+    """A node's upload allowance in the latest round of a task that it was drawn for."""
 
     __tablename__ = "grants"
     is_state = False
@@ -17,6 +17,6 @@ class Grant(Record):
     round: Mapped[int]
     token: Mapped[int] = mapped_column(index=True)
     max_bytes: Mapped[int]
-    """Of one file; 0 for a node that does not propose."""
+    """Maximum size of one file; 0 if the node is not a proposer."""
     files: Mapped[list[str]] = mapped_column(JSON)
-    """As ``logged_digest`` gives them: a sealed adapter's digest is secret."""
+    """Uploads begun so far, as `logged_digest` values, because a sealed adapter's digest is secret."""

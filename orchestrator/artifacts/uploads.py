@@ -1,6 +1,6 @@
-"""Bodies that are streamed into a thread: a few at a time, and each at a least speed.
+"""Streams upload bodies to worker threads, with concurrency limits and a minimum speed.
 
-A body's thread waits for its client. So these threads are not those that answer everything else.
+These threads wait for slow clients, so they are separate from the pool that handles other requests.
 """
 
 from collections import Counter
@@ -21,7 +21,7 @@ CHUNK_BYTES = 1 << 20
 MAX_UPLOADS = 16
 MAX_PER_PRINCIPAL = 12
 MAX_PER_NODE = 2
-"""Beside the others, so that no proposer takes another's place; only proposers get to send a body."""
+"""Not counted against `MAX_UPLOADS`, so that proposers cannot block each other."""
 PROGRESS_TIMEOUT_S = 20.0
 _LATER_S = 5
 
@@ -29,7 +29,12 @@ Result = TypeVar("Result")
 
 
 class Uploads:
-    """``limit`` bodies at once, of which every 64 KiB have ``progress_timeout_s`` to arrive."""
+    """Runs uploads in dedicated threads.
+
+    Args:
+        limit: Maximum number of concurrent uploads by callers other than nodes.
+        progress_timeout_s: Time for each 64 KiB of a body to arrive.
+    """
 
     def __init__(self, limit: int = MAX_UPLOADS, progress_timeout_s: float = PROGRESS_TIMEOUT_S) -> None:
         self.progress_timeout_s = progress_timeout_s
@@ -40,17 +45,22 @@ class Uploads:
     async def run(
         self, request: Request, principal: Principal, work: Callable[[Iterable[bytes]], Result]
     ) -> Result:
-        """What ``work`` makes of the body, in a thread of its own.
+        """Stream a request's body to `work` in its own thread, and return the result.
+
+        Args:
+            request: The upload request.
+            principal: The uploader.
+            work: Consumes the body's chunks.
 
         Raises:
-            TooManyRequestsError: too many bodies of the principal are on their way already.
-            UnavailableError: too many bodies are on their way already.
-            RequestTimeoutError: the body stopped coming, or trickles.
-            ClientDisconnect: the client is gone.
+            TooManyRequestsError: The principal has too many uploads in progress.
+            UnavailableError: The hub has too many uploads in progress.
+            RequestTimeoutError: The body arrives too slowly.
+            ClientDisconnect: The client disconnected.
         """
         shares = principal.node is None
         if self._per_account[principal.account] >= (limit := MAX_PER_PRINCIPAL if shares else MAX_PER_NODE):
-            raise TooManyRequestsError(f"you send {limit} artifacts already; wait for one", _LATER_S)
+            raise TooManyRequestsError(f"at most {limit} concurrent uploads are allowed", _LATER_S)
         if shares and self._shared >= self._limit:
             raise UnavailableError("too many uploads are under way already; try again later")
         self._per_account[principal.account] += 1
@@ -63,14 +73,14 @@ class Uploads:
             self._shared -= shares
 
     def _read_chunks(self, request: Request) -> Iterator[bytes]:
-        """The body, read from a worker thread."""
+        """Yield the body's chunks. Must run in a worker thread."""
         body = _Body(request, self.progress_timeout_s)
         while chunk := anyio.from_thread.run(body.next_chunk):
             yield chunk
 
 
 class _Body:
-    """A request's body in chunks that are large enough to be worth a change of threads."""
+    """Reads a body in chunks that are large enough to be worth a thread switch."""
 
     def __init__(self, request: Request, progress_timeout_s: float) -> None:
         self._stream = request.stream()
@@ -78,7 +88,7 @@ class _Body:
         self._failure: Exception | None = None
 
     async def next_chunk(self) -> bytes:
-        """The next chunk; what came before a failure is given before the failure is raised."""
+        """Return the next chunk. Bytes received before a failure are returned before it is raised."""
         if self._failure is not None:
             raise self._failure
         chunk = bytearray()
@@ -92,7 +102,7 @@ class _Body:
         return bytes(chunk)
 
     async def _read_more(self, chunk: bytearray) -> bool:
-        """Add a piece to the chunk; False at the end of the body."""
+        """Read at least 64 KiB more into the chunk. Return False at the end of the body."""
         enough = len(chunk) + MIN_PROGRESS_BYTES
         try:
             with anyio.fail_after(self._progress_timeout_s):
@@ -103,7 +113,7 @@ class _Body:
                     chunk += received
         except TimeoutError as error:
             message = (
-                f"{MIN_PROGRESS_BYTES} bytes of the body did not come within {self._progress_timeout_s:.0f} s"
+                f"{MIN_PROGRESS_BYTES} bytes of the body did not arrive in {self._progress_timeout_s:.0f} s"
             )
             raise RequestTimeoutError(message) from error
         return True

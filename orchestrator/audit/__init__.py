@@ -1,1 +1,1 @@
-"""The audit log, its anchors on chain, and what each caller changed in a day."""
+"""The hash-chained audit log, its anchors on chain, and daily quotas."""

@@ -1,10 +1,7 @@
-"""Closes epochs of the audit log and has the Merkle root of each put on chain.
+"""Anchors the audit log on chain: one Merkle root for each epoch of rows.
 
-What that costs has a bound: however fast rows come, epochs do not. What strangers alone cause waits for a
-day, or for a row of somebody else.
-
-Epochs go one after the other: the next is closed when the one before is on chain, because the contract takes
-them only in order.
+Epochs are rate limited, which caps the gas cost. Rows caused only by unauthenticated clients wait for up to a
+day. The contract accepts epochs only in order, so the next one closes once the previous one is on chain.
 """
 
 from dataclasses import dataclass
@@ -27,7 +24,7 @@ _ANONYMOUS_WAIT_S = 24 * 3600
 
 @dataclass(frozen=True)
 class AuditAnchoring:
-    """An epoch ends ``epoch_s`` after its first row; with ``epoch_rows`` or more, after a quarter of that."""
+    """Closes an epoch `epoch_s` after its first row, or after a quarter of that once it has `epoch_rows`."""
 
     database: Database
     clock: Clock
@@ -35,7 +32,7 @@ class AuditAnchoring:
     epoch_rows: int
 
     def run_once(self) -> Intent | None:
-        """Close the epoch that is due, if one is, and have its root put on chain; or ask for it again."""
+        """Queue the anchor for a due epoch, or retry a refused one. Return its intent, if any."""
         now_unix_s = self.clock.now_unix_s()
         write_counts(self.database, now_unix_s)
         with self.database.read() as unit:
@@ -58,7 +55,7 @@ class AuditAnchoring:
             return None
         if not self._has_waited(unit, last, first, newest.number, now_unix_s):
             return None
-        # Rows never change, so that this may be computed before the write lock is taken.
+        # Rows are immutable, so the root can be computed without the write lock.
         root = epoch_root(unit[AuditRepository].rows(first, newest.number))
         return AuditEpoch(first, newest.number, root, now_unix_s)
 
@@ -88,7 +85,7 @@ def _is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
 
 
 def anchor_key(epoch: AuditEpoch) -> str:
-    """What the outbox knows an epoch's call by."""
+    """Return the outbox key of an epoch's anchor transaction."""
     return f"anchor:{epoch.first}"
 
 

@@ -1,4 +1,4 @@
-"""The audit log as the file that ``collegium audit verify`` reads: JSONL, one row a line."""
+"""Exports the audit log as JSON Lines, for `collegium audit verify`."""
 
 from collections.abc import Generator
 
@@ -13,12 +13,12 @@ _CHUNK_ROWS = 500
 
 
 def last_row_number(unit: UnitOfWork) -> int:
-    """The newest row's number; 0 in an empty log."""
+    """Return the number of the newest row, or 0 for an empty log."""
     return unit.scalar(select(func.max(AuditLogRow.number))) or 0
 
 
 def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
-    """The rows up to a number, or up to the newest. No unit is open while a slow reader is waited for."""
+    """Stream the log up to row `last`, or to its end. No transaction stays open while the reader is slow."""
     if last is None:
         with database.read() as unit:
             last = last_row_number(unit)
@@ -29,6 +29,6 @@ def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
             rows = unit.execute(rest).mappings().all()
         if not rows:
             return
-        # As they are, not checked: the verifier says what is wrong with a row.
+        # Export without validation, so that the verifier can report what is wrong with a row.
         yield "".join(f"{AuditRow.model_construct(**row).line()}\n" for row in rows).encode()
         rest = query.where(AuditLogRow.number > rows[-1]["number"])

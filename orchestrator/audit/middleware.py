@@ -1,8 +1,7 @@
-"""Names every request for the audit log, and records those that are refused.
+"""Middleware that sets up each request's audit context and records refused requests.
 
-What a request changes is recorded where it is changed (``audit.service``). A refusal is an answer 4xx to an
-operation that could change something or sign somebody in, one 403 to whoever may not read something, and a
-limit that was hit.
+Changes are recorded in their own transaction (see `audit.service`). A refusal is any 403 or 429, a rejected
+credential, or a 4xx response to a sign-in or to a request that could change something.
 """
 
 from collections.abc import Mapping
@@ -34,7 +33,13 @@ _MAX_DIGITS = len(str(MAX_SAFE_INTEGER))
 
 
 class AuditMiddleware:
-    """Stands behind the correlation id, before all else; bodies under ``streamed_prefix`` are not kept."""
+    """Audits refusals. It needs the correlation id, and must wrap authentication.
+
+    Args:
+        app: The wrapped application.
+        audit: Writes the refusals.
+        streamed_prefix: Path prefix of uploads, whose bodies are not buffered.
+    """
 
     def __init__(self, app: ASGIApp, audit: AuditService, streamed_prefix: str) -> None:
         self._app = app
@@ -66,7 +71,7 @@ class AuditMiddleware:
 
 
 class _Request:
-    """What the log wants to know of a request; the router fills the scope in while the request is handled."""
+    """Collects a request's details for the audit log. The router completes its scope later."""
 
     def __init__(self, scope: Scope, receive: Receive, keeps_body: bool) -> None:
         self.context = AuditContext(self.action, account=_network(scope))
@@ -77,22 +82,22 @@ class _Request:
         self._body = b""
 
     async def receive(self) -> Message:
-        """The next piece of the request; kept where bodies are small."""
+        """Receive the next ASGI message, and keep a copy of a small body."""
         message = await self._receive()
         if self._keeps_body and message["type"] == "http.request":
             self._body += message.get("body", b"")
-            # A body beyond the limit is refused, and its digest is not wanted.
+            # An oversized body is refused anyway, and needs no digest.
             self._keeps_body = len(self._body) <= BODY_LIMIT_BYTES
         return message
 
     def is_refused(self, status: int) -> bool:
-        """Whether an answer with that status is a refusal to be recorded."""
+        """Return whether a response with this status must be recorded as a refusal."""
         if not HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
             return False
         if disconnected_while_queued(self._scope):
             return False
         if status == HTTPStatus.METHOD_NOT_ALLOWED:
-            return False  # no operation of ours, although the router names the path's
+            return False  # not one of our operations, though the router names one
         if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.FORBIDDEN):
             return True
         if self._scope["path"].startswith(_SIGN_IN_PREFIX):
@@ -102,9 +107,9 @@ class _Request:
         return self._may_change and ("route" in self._scope or status in _LIMITS)
 
     def action(self) -> AuditAction:
-        """What is asked for."""
+        """Return the requested operation and its task, round and node."""
         path: Mapping[str, Any] = self._scope.get("path_params", {})
-        # What a stranger sent is not parsed.
+        # Do not parse an unauthenticated client's body.
         fields = {} if self.context.is_anonymous else self._parse_subject()
         return AuditAction(
             get_operation_id(self._scope),
@@ -116,7 +121,7 @@ class _Request:
         )
 
     def _parse_subject(self) -> Mapping[str, Any]:
-        """The body's own fields, or its message's. A page says itself what its form is about."""
+        """Return the fields of the body or its signed message. Dashboard pages set them in the state."""
         if not self._scope["path"].startswith(_API_PREFIX):
             about: Mapping[str, Any] = self._scope.get("state", {}).get("about", {})
             return about

@@ -1,4 +1,4 @@
-"""The audit log in a table that this code only ever adds to."""
+"""Database queries for the append-only audit log."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,10 +16,10 @@ _BATCH_ROWS = 1000
 
 @dataclass(frozen=True)
 class AuditFilter:
-    """Which rows are looked for; None means any.
+    """Search criteria for audit rows. None matches everything.
 
-    ``text`` is a part of who asked, of an operation of the API or of a reason; or a whole operation or
-    correlation id. Pages call operations, nodes and tasks by names: ``…_of_text`` are those that have it.
+    `text` matches a substring of the principal, operation or reason, or a whole correlation id. The dashboard
+    adds the operations, nodes and tasks whose display names contain the text, in the `matching_*` fields.
     """
 
     principal: str | None = None
@@ -41,27 +41,34 @@ _ANY = AuditFilter()
 
 
 class AuditRepository(Repository):
-    """The log. There is no way to change or remove a row."""
+    """Appends to and reads the audit log. It cannot update or delete rows."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._appended: AuditRow | None = None
 
     def append(self, entry: AuditEntry) -> AuditRow:
-        """Write the next row; whoever else writes waits until this unit has ended."""
-        # Nobody else can have written after a row of this unit's own.
+        """Append an entry, chained to the previous row by its hash. Needs a write transaction."""
+        # This transaction holds the write lock, so its own last row is the newest.
         row = AuditRow.after(self._appended or self.last(), entry)
         self._session.add(AuditLogRow(**row.model_dump()))
         self._appended = row
         return row
 
     def last(self) -> AuditRow | None:
-        """The newest row; None in an empty log."""
+        """Return the newest row, or None for an empty log."""
         row = self._session.scalar(select(AuditLogRow).order_by(AuditLogRow.number.desc()).limit(1))
         return None if row is None else _audit_row(row)
 
     def search(self, after: int, until: int, limit: int, filters: AuditFilter = _ANY) -> list[AuditRow]:
-        """The wanted rows after a number and up to another, from the end that is wanted first."""
+        """Return the matching rows within a range of row numbers.
+
+        Args:
+            after: Start of the range, exclusive.
+            until: End of the range, inclusive.
+            limit: Maximum number of rows.
+            filters: Search criteria and sort direction.
+        """
         number, time = AuditLogRow.number, AuditLogRow.time_unix_s
         exact = {
             name: getattr(filters, name)
@@ -81,11 +88,11 @@ class AuditRepository(Repository):
         return list(map(_audit_row, self._session.scalars(query)))
 
     def _has_text(self, text: str, filters: AuditFilter) -> ColumnElement[bool]:
-        # SQLite's LIKE does not tell capitals apart; lower() of each value would take three times as long.
+        # SQLite's LIKE is already case-insensitive, and lower() would triple the time.
         is_sqlite = self._session.get_bind().dialect.name == "sqlite"
         pattern = "%" + text.replace("/", "//").replace("%", "/%").replace("_", "/_") + "%"
-        pattern = pattern.replace(" ", "_")  # any character: pages write a code's words apart
-        # Operations are few: to compare them here saves a pattern for each of many rows.
+        pattern = pattern.replace(" ", "_")  # match any character: the dashboard shows codes with spaces
+        # There are few operations, so match them here instead of with a pattern on every row.
         part = text.lower().replace(" ", "_")
         operations = (each for each in (*ALLOWED, *OPEN_OPERATIONS) if part in each.lower())
         named = (
@@ -98,7 +105,7 @@ class AuditRepository(Repository):
         return or_(*parts, AuditLogRow.correlation_id == text, *named)
 
     def has_entry(self, operation: str, body_digest: str) -> bool:
-        """Whether a row says that an operation with that body was done."""
+        """Return whether the log records a successful operation with this body digest."""
         query = select(AuditLogRow.number).where(
             AuditLogRow.body_digest == body_digest,
             AuditLogRow.operation == operation,
@@ -107,7 +114,7 @@ class AuditRepository(Repository):
         return self._session.scalar(query.limit(1)) is not None
 
     def rows(self, first: int, last: int) -> Iterator[AuditRow]:
-        """The rows from one number to another, oldest first, not all in memory at once."""
+        """Stream the rows from `first` to `last`, inclusive, oldest first."""
         query = (
             select(AuditLogRow)
             .where(AuditLogRow.number >= first, AuditLogRow.number <= last)
@@ -118,16 +125,16 @@ class AuditRepository(Repository):
             yield _audit_row(row)
 
     def first_with_other_role(self, role: str, number: int) -> AuditRow | None:
-        """The first row from a number on that is by somebody in another role."""
+        """Return the first row, from `number` on, whose role is not `role`."""
         query = select(AuditLogRow).where(AuditLogRow.number >= number, AuditLogRow.role != role)
         row = self._session.scalar(query.order_by(AuditLogRow.number).limit(1))
         return None if row is None else _audit_row(row)
 
     def last_epoch(self) -> AuditEpoch | None:
-        """The newest epoch; None before the first was closed."""
+        """Return the newest epoch, or None if none has been closed."""
         return self._session.scalar(select(AuditEpoch).order_by(AuditEpoch.first.desc()).limit(1))
 
 
 def _audit_row(row: AuditLogRow) -> AuditRow:
-    # Read as it is: what somebody made of the table by hand must come to light, not fail on the way.
+    # Skip validation, so that a tampered row is reported by the check instead of failing here.
     return AuditRow.model_construct(**{name: getattr(row, name) for name in AuditRow.model_fields})

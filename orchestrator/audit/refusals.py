@@ -1,8 +1,8 @@
-"""Writes refusals: the first of a kind as a row of the audit log, those that follow as a count.
+"""Deduplicates refusals in the audit log: the first of a kind gets a row, and repeats are counted.
 
-What is the same is decided by who asked for what and why it was refused, and for callers that the hub knows
-also by task, round and node. So much of one account is told apart in a window, however many tokens it has;
-after that only what and why. Whoever is refused without end costs this process one transaction a second.
+A kind is the caller, operation and reason, plus the task, round and node for authenticated callers. Each
+account gets a limited number of distinct kinds per window. A flood of refusals costs one transaction per
+second.
 """
 
 import hashlib
@@ -22,10 +22,10 @@ from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 
 WINDOW_S = 3600
-"""How long repetitions are counted before a row tells how many there were."""
+"""How long repeats are counted before a summary row is written."""
 
 MAX_DISTINCT_REFUSALS = 100
-"""Refusals of one account in a window whose name, task, round and node are told apart."""
+"""Distinct kinds per account and window. Beyond this, only operation and reason are distinguished."""
 
 _WRITE_EVERY_S = 1.0
 _MAX_REMEMBERED = 1000
@@ -34,7 +34,7 @@ _MAX_BATCH_SIZE = 500
 
 @dataclass(frozen=True)
 class _Waiting:
-    """Refusals of a kind that are still to be written: the first of them, and what is the same in all."""
+    """Unwritten refusals of one kind: the first entry, and the fields that all of them share."""
 
     entry: AuditEntry
     shared: AuditEntry
@@ -44,28 +44,30 @@ class _Waiting:
 
 @dataclass
 class RefusalLog:
-    """Refusals of one process."""
+    """Buffers one process's refusals and writes them in batches. Thread-safe."""
 
     database: Database
     clock: Clock
     monotonic_s: Callable[[], float] = time.monotonic
     _waiting: dict[str, _Waiting] = field(default_factory=dict)
-    """By kind; those that were written lately count from 0."""
+    """Keyed by kind. Kinds that were written recently stay here with a count of 0."""
     _kinds: Counter[str] = field(default_factory=Counter)
-    """How many of them each account has caused."""
+    """Number of distinct kinds per account."""
     _forget_s: float = 0.0
-    """When all kinds are new again, as they are in the records after their window."""
+    """When the current window ends and all kinds count as new again."""
     _write_again_s: float = 0.0
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def record(self, entry: AuditEntry, account: str | None) -> None:
-        """Record a refusal: the first of its kind at once, the others together, a second later or more.
+        """Record a refusal. A new kind is written at once; repeats are batched, at most once a second.
 
-        So are those of an account that finds more and more kinds. ``account`` None: of strangers, whose
-        refusals are not told apart by task, round and node.
+        Args:
+            entry: The audit entry.
+            account: The caller's account, or None if unauthenticated. Such refusals are not distinguished by
+                task, round or node.
 
         Raises:
-            DatabaseUnavailableError: it and those that waited are not recorded.
+            DatabaseUnavailableError: This refusal and the buffered ones are lost.
         """
         shared = without_subject(entry) if account is None else entry
         account = account or entry.principal
@@ -83,7 +85,7 @@ class RefusalLog:
         self.flush()
 
     def flush(self) -> None:
-        """Write what waits. Raises DatabaseUnavailableError."""
+        """Write all buffered refusals. Raises `DatabaseUnavailableError`."""
         with self._lock:
             due = [each for each in self._waiting.values() if each.count]
             now_s = self.monotonic_s()
@@ -100,7 +102,7 @@ class RefusalLog:
 
 
 def write_counts(database: Database, now_unix_s: int) -> None:
-    """Write a row for each kind whose window is over and that was refused again in it."""
+    """Write a summary row for each kind of refusal that was repeated in a window that has ended."""
     is_over = RefusalCount.since_unix_s <= now_unix_s - WINDOW_S
     over = select(RefusalCount).where(is_over).order_by(RefusalCount.since_unix_s, RefusalCount.kind)
     with database.read() as unit:
@@ -134,12 +136,12 @@ def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
 
 
 def without_subject(entry: AuditEntry) -> AuditEntry:
-    """The entry without what it was about."""
+    """Return the entry without its task, round and node."""
     return entry.model_copy(update={"task": None, "round": None, "node": None})
 
 
 def hash_refusal_kind(entry: AuditEntry) -> str:
-    """What all refusals of a kind have in common, in 64 characters."""
+    """Return the hash that identifies an entry's kind of refusal, as 64 hex digits."""
     fields = (
         *(entry.principal, entry.role, entry.operation, entry.reason),
         *(entry.task, entry.round, entry.node),

@@ -1,4 +1,4 @@
-"""The audit log, for auditors: only to be read."""
+"""REST endpoints for searching and checking the audit log."""
 
 from hashlib import sha256
 from http import HTTPStatus
@@ -22,17 +22,17 @@ router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=Authenticated
 
 Text = Annotated[
     Annotated[str, NoNullBytes] | None,
-    Query(min_length=1, max_length=200, description="only rows with this"),
+    Query(min_length=1, max_length=200, description="exact match"),
 ]
 Task = Annotated[int | None, Query(ge=1, lt=1 << 53, description="only rows about this task")]
 Node = Annotated[Address | None, Query(description="only rows about this node")]
-Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="unix seconds; until is the first left out")]
+Time = Annotated[int | None, Query(ge=0, lt=1 << 53, description="Unix seconds; until is exclusive")]
 SearchText = Annotated[
     Annotated[str, NoNullBytes] | None,
     Query(min_length=1, max_length=200, description="in principal, operation or reason; or a correlation id"),
 ]
 Order = Annotated[Literal["oldest", "newest"], Query(description="which rows come first")]
-Outcome = Annotated[AuditOutcome | None, Query(description="only rows that ended so")]
+Outcome = Annotated[AuditOutcome | None, Query(description="filter by outcome")]
 
 
 @router.get("", operation_id="list_audit_rows")
@@ -51,7 +51,7 @@ def list_audit_rows(
     text: SearchText = None,
     first: Order = "oldest",
 ) -> ListPage[AuditRow]:
-    """Rows of the audit log; only those of a principal, a time, a word and so on, if wanted."""
+    """Search the audit log. A page may be short or empty even though more pages follow."""
     filters = AuditFilter(
         principal, role, operation, outcome, task, node, since, until, text, is_newest_first=first == "newest"
     )
@@ -62,16 +62,16 @@ def list_audit_rows(
 
 @router.get("/state")
 def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
-    """Whether the log is whole, by the hub's own last check. `collegium audit verify` asks the chain."""
+    """Get the result of the hub's own integrity check. `collegium audit verify` checks against the chain."""
     return services[AuditSelfCheck].state()
 
 
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
 def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
-    """Have the worker read the whole log again."""
+    """Restart the hub's integrity check from the first row."""
     return services[AuditSelfCheck].restart()
 
 
 def _short_digest(filters: AuditFilter) -> str:
-    """A few letters that stand for a filter: its texts may be long."""
+    """Return a short hash of a filter, for use in cursors."""
     return sha256(repr(filters).encode()).hexdigest()[:16]

@@ -1,7 +1,7 @@
-"""The worker reads the audit log again, a slice at a time, and keeps what it found.
+"""Incremental integrity check of the audit log, run by the worker.
 
-It holds the rows against each other and against the hub's own roots. That finds damage, and edits by hand.
-Somebody who rewrites rows and roots alike is found by ``collegium audit verify`` only, which asks the chain.
+It verifies the hash chain and the hub's stored Merkle roots, which detects corruption and manual edits. Only
+`collegium audit verify`, which reads the chain, detects someone who rewrote both rows and roots.
 """
 
 from dataclasses import asdict, dataclass, replace
@@ -24,18 +24,18 @@ from orchestrator.database import Database, UnitOfWork
 _Fault = tuple[Literal["missing", "changed"], int]
 SLICE_ROWS = 2_000
 EVERY_S = 5.0
-"""Between two slices: rounds wait while the worker is at one."""
+"""Interval between slices, since the worker does nothing else during one."""
 
 
 @dataclass(frozen=True)
 class AuditSelfCheck:
-    """Goes from the first row to the newest once a day, and follows new rows in between."""
+    """Verifies the whole log once a day, and new rows as they arrive."""
 
     database: Database
     clock: Clock
 
     def run_once(self) -> None:
-        """Check the next slice, if there is one."""
+        """Verify the next slice of rows, if there is one."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             before = _stored(unit)
@@ -45,19 +45,19 @@ class AuditSelfCheck:
                 _advance(unit, check)
         if check != before:
             with self.database.write() as unit:
-                # Not if somebody has asked meanwhile to begin anew.
+                # Discard the result if the check was restarted meanwhile.
                 if _stored(unit) == before:
                     _store(unit, replace(check, checked_unix_s=now_unix_s))
 
     def restart(self) -> AuditStateResponse:
-        """Have the worker begin at the first row."""
+        """Make the worker verify the log again from the first row."""
         with self.database.write() as unit:
             _store(unit, _restarted(_stored(unit), self.clock.now_unix_s()))
             unit.note_change()
         return self.state()
 
     def state(self) -> AuditStateResponse:
-        """How long the log is, how much of it is sealed, and what the check has found so far."""
+        """Return the log's length, how much of it is anchored, and the check's progress and findings."""
         with self.database.read() as unit:
             check = _stored(unit)
             newest, epoch = unit[AuditRepository].last(), unit[AuditRepository].last_epoch()
@@ -71,7 +71,7 @@ class AuditSelfCheck:
 
 
 def _stored(unit: UnitOfWork) -> AuditCheck:
-    """A copy: a row that is changed in a reading unit would be written there."""
+    """Return a detached copy of the check's state, so that changing it does not flush to the database."""
     row = unit.execute(select(AuditCheck.__table__)).mappings().first()
     return AuditCheck(begun_unix_s=0) if row is None else AuditCheck(**row)
 
@@ -86,7 +86,7 @@ def _restarted(before: AuditCheck, now_unix_s: int) -> AuditCheck:
 
 
 def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
-    """Move the check on by a slice, or to the first fault."""
+    """Verify one slice, stopping at the first fault."""
     log, done = unit[AuditRepository], check.checked_rows
     found = log.search(max(0, done - 1), 1 << 53, SLICE_ROWS + 1)
     check.is_check_complete = len(found) <= SLICE_ROWS
@@ -98,7 +98,7 @@ def _advance(unit: UnitOfWork, check: AuditCheck) -> None:
 
 
 def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
-    """The first of ``rows`` is the last that was checked, if any was."""
+    """Verify the hash chain of `rows`, which start with the last row already checked, if any."""
     before = rows.pop(0) if check.checked_rows and rows else None
     if check.checked_rows and (before is None or before.number != check.checked_rows):
         return "missing", check.checked_rows
@@ -118,7 +118,7 @@ def _follow(check: AuditCheck, rows: list[AuditRow]) -> _Fault | None:
 
 
 def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | None:
-    """The epochs that end in this slice; at the log's end, also those that end behind it."""
+    """Verify the roots of epochs that end in this slice, and find epochs beyond the end of the log."""
     ending = select(AuditEpoch).where(AuditEpoch.last > done).order_by(AuditEpoch.first)
     for epoch in unit.scalars(
         ending if check.is_check_complete else ending.where(AuditEpoch.last <= check.checked_rows)
@@ -126,7 +126,7 @@ def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | N
         if epoch.last > check.checked_rows:
             return "missing", check.checked_rows + 1
         sealed = list(unit[AuditRepository].rows(epoch.first, epoch.last))
-        # Fewer are those of a recorded gap.
+        # An epoch with fewer rows spans a recorded gap.
         if len(sealed) == epoch.last - epoch.first + 1 and epoch_root(sealed) != epoch.root:
             return "changed", epoch.first
     return None
@@ -135,5 +135,5 @@ def _against_roots(unit: UnitOfWork, check: AuditCheck, done: int) -> _Fault | N
 def _is_as_written(row: AuditRow, before: AuditRow | None) -> bool:
     try:
         return row.previous_hash == next_previous_hash(before) and row.hash == row.computed_hash()
-    except ValueError:  # a value that no row can have
+    except ValueError:  # a value that no valid row can have
         return False

@@ -1,4 +1,4 @@
-"""Keeps the audit log: a change is recorded within its own transaction, a refusal in one for itself."""
+"""Writes the audit log: a change in the transaction that made it, a refusal in a separate one."""
 
 import logging
 from collections.abc import Iterator
@@ -21,13 +21,13 @@ from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 logger = logging.getLogger(__name__)
 
 MAX_SEARCHED = 100_000
-"""Rows that are looked at for a page. The log grows for ever, and what somebody searches may not be in it."""
+"""Maximum number of rows scanned for one page, so that a search without matches stays cheap."""
 
 
 def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
-    """Write the row of the attempt at hand, if the unit has changed anything since the row before.
+    """Append an audit row for the current request if the transaction has changed state, and charge its quota.
 
-    A unit that several requests share calls it after each, in that request's context.
+    A transaction that serves several requests calls this after each one, in that request's context.
     """
     context = current_audit_context.get()
     if context is not None and unit.take_changes():
@@ -42,18 +42,18 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
 
 @dataclass(frozen=True)
 class AuditedDatabase:
-    """``Database`` whose writing units end with a row of the audit log, when they changed something."""
+    """A `Database` that adds an audit row to every write transaction that changes state."""
 
     database: Database
     clock: Clock
 
     def read(self) -> AbstractContextManager[UnitOfWork]:
-        """A unit that sees one consistent state and changes nothing."""
+        """Open a read-only transaction with a consistent snapshot."""
         return self.database.read()
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        """A unit that is committed at the end of its block, its row with it, or undone by an error."""
+        """Open a write transaction that commits together with its audit row."""
         with self.database.write() as unit:
             yield unit
             record_change(unit, self.clock.now_unix_s())
@@ -61,18 +61,15 @@ class AuditedDatabase:
 
 @dataclass(frozen=True)
 class AuditService:
-    """Writes refusals, and reads the log."""
+    """Records refused requests in the audit log."""
 
     database: Database
-    """Those without the log's own bookkeeping."""
+    """The unaudited database."""
     clock: Clock
     refusals: RefusalLog
 
     def record_refusal(self, context: AuditContext) -> None:
-        """Record a refusal; the caller is refused all the same when the log cannot be written.
-
-        What a stranger says that a request is about would make every refusal another kind.
-        """
+        """Record a refused request. If the audit log cannot be written, the error is only logged."""
         entry = context.entry("refused", self.clock.now_unix_s())
         try:
             self.refusals.record(entry, None if context.is_anonymous else context.account)
@@ -80,7 +77,7 @@ class AuditService:
             logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
 
     def close(self) -> None:
-        """Write the refusals that are only counted so far."""
+        """Write the refusals that are still buffered."""
         try:
             self.refusals.flush()
         except OrchestratorError as error:
@@ -88,7 +85,14 @@ class AuditService:
 
 
 def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFilter) -> Page[AuditRow]:
-    """The rows that are wanted. A page may have few or none, and others follow."""
+    """Return one page of matching audit rows. A page may be short or empty even though more follow.
+
+    Args:
+        unit: Database transaction.
+        after: Pagination key to continue from.
+        limit: Page size.
+        filters: Search criteria and sort direction.
+    """
     newest = unit[AuditRepository].last()
     last = 0 if newest is None else newest.number
     if filters.is_newest_first:
@@ -105,5 +109,5 @@ def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFi
 
 
 def logged_digest(digest: str) -> str:
-    """What the audit log has for an artifact: the SHA-256 of its name, since a sealed adapter's is secret."""
+    """Return the hash of an artifact's digest, which is logged instead since sealed digests are secret."""
     return sha256_digest(digest.encode())

@@ -1,4 +1,4 @@
-"""The tables of the audit log, its epochs, counts of refusals, and callers' usage."""
+"""Database tables for the audit log, its epochs, refusal counts and daily usage."""
 
 from typing import Any, Literal
 
@@ -11,7 +11,7 @@ _ShortText = String(200)
 
 
 class AuditLogRow(Base):
-    """A row of the audit log, as ``contracts.audit.log.AuditRow`` has it."""
+    """A stored `contracts.audit.log.AuditRow`."""
 
     __tablename__ = "audit_log"
     is_state = False
@@ -28,13 +28,13 @@ class AuditLogRow(Base):
     reason: Mapped[str | None] = mapped_column(_ShortText)
     correlation_id: Mapped[str] = mapped_column(_ShortText)
     body_digest: Mapped[str | None] = mapped_column(DigestText, index=True)
-    # Nothing follows the same row twice, whatever the locks do: the chain cannot fork.
+    # Unique, so that the hash chain cannot fork even if locking fails.
     previous_hash: Mapped[str] = mapped_column(DigestText, unique=True)
     hash: Mapped[str] = mapped_column(DigestText)
 
 
 class RefusalCount(Record):
-    """A kind of refusal, and how many of it followed the one that has a row in the log."""
+    """The number of repeats of one kind of refusal since its audit row."""
 
     __tablename__ = "audit_refusals"
     is_state = False
@@ -42,13 +42,13 @@ class RefusalCount(Record):
     kind: Mapped[str] = mapped_column(String(64), primary_key=True)
     account: Mapped[str] = mapped_column("principal", _ShortText, index=True)
     entry: Mapped[dict[str, Any]]
-    """What those that follow have in common with the first."""
+    """The fields that all refusals of this kind share."""
     more: Mapped[int]
     since_unix_s: Mapped[int] = mapped_column(index=True)
 
 
 class AuditEpoch(Record):
-    """Rows whose Merkle root was given to the outbox."""
+    """A range of rows whose Merkle root has been queued for the chain."""
 
     __tablename__ = "audit_epochs"
 
@@ -59,7 +59,7 @@ class AuditEpoch(Record):
 
 
 class AuditCheck(Record):
-    """How far the hub's own check of the log has got, as ``AuditStateResponse`` has it; one row."""
+    """The single row that holds the progress of the integrity check. See `AuditStateResponse`."""
 
     __tablename__ = "audit_check"
     is_state = False
@@ -72,11 +72,11 @@ class AuditCheck(Record):
     fault_row: Mapped[int | None] = mapped_column(default=None)
     known_row: Mapped[int] = mapped_column(default=0)
     known_hash: Mapped[str | None] = mapped_column(DigestText, default=None)
-    """Of the newest row that any pass has seen: no later pass finds the log whole without it."""
+    """Hash of the newest row that any pass has seen, so that a later pass notices truncation."""
 
 
 class UsageRow(Base):
-    """What a caller changed and stored in a day."""
+    """An account's changes and uploaded bytes on one day."""
 
     __tablename__ = "daily_usage"
     is_state = False

@@ -1,7 +1,7 @@
-"""How much one caller may change and store in a day of UTC.
+"""Daily quotas on changes and uploads, per UTC day.
 
-An operator's tokens count together, for its node, and nobody else but an admin can make any. So nobody gets
-more by making more tokens, and nobody uses up what is another's.
+All tokens of an operator count against its node, and otherwise only admins can create tokens. Creating more
+tokens therefore does not raise a quota.
 """
 
 from collections.abc import Mapping
@@ -19,18 +19,18 @@ MAX_CHANGES: Mapping[str, int] = {
     "admin": 100_000,
     "coordinator": 1_000_000,
 }
-"""By role; each change is a row of the audit log, and most are rows elsewhere."""
+"""Changes per day, by role. Each adds a row to the audit log."""
 
 
 class UsageRepository(Repository):
-    """Callers' rows. A unit that many requests share reads and writes each once."""
+    """Reads usage rows, once per account and transaction."""
 
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._rows: dict[str, UsageRow] = {}
 
     def today(self, account: str, now_unix_s: int) -> UsageRow:
-        """What a caller did today so far; a writing unit stores what is added to it."""
+        """Return an account's usage row for today. In a write transaction, changes to it are saved."""
         day = now_unix_s // DAY_S
         row = self._rows.get(account) or self._session.get(UsageRow, account) or UsageRow(account=account)
         if row.day != day:
@@ -40,12 +40,25 @@ class UsageRepository(Repository):
 
 
 def require_within_quota(used: int, limit: int | None, what: str, now_unix_s: int) -> None:
-    """Refuse what goes beyond a day's bound; ``what`` has braces for it. Raises TooManyRequestsError."""
+    """Raise `TooManyRequestsError` if a daily quota is exceeded.
+
+    Args:
+        used: Today's usage, including the current request.
+        limit: The quota; None for no limit.
+        what: Description for the error message, with `{}` for the limit.
+        now_unix_s: Current time, for `Retry-After`.
+    """
     if limit is not None and used > limit:
         message = f"you may {what.format(f'{limit:,}')} in a day"
         raise TooManyRequestsError(message, DAY_S - now_unix_s % DAY_S, code="daily_limit")
 
 
 def require_change_quota(changes: int, role: str, now_unix_s: int) -> None:
-    """The same for a role's changes."""
+    """Raise `TooManyRequestsError` if a role's daily quota of changes is exceeded.
+
+    Args:
+        changes: Today's changes, including the current one.
+        role: The caller's role.
+        now_unix_s: Current time, for `Retry-After`.
+    """
     require_within_quota(changes, MAX_CHANGES.get(role), "change {} things", now_unix_s)

@@ -1,1 +1,1 @@
-"""Receivers that are told of what happens."""
+"""Webhooks, following the Standard Webhooks specification."""

@@ -1,4 +1,4 @@
-"""Which addresses a webhook may go to: public ones, so that nobody reaches our network through the hub."""
+"""Protection against server-side request forgery: webhooks may go only to public IP addresses."""
 
 import ipaddress
 import socket
@@ -6,7 +6,7 @@ import socket
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
-# What the standard library of a Python 3.11 may still call global (RFC 6890 and its successors).
+# Special-purpose ranges (RFC 6890 and later) that Python 3.11 may still report as global.
 _NOT_PUBLIC = tuple(
     ipaddress.ip_network(text)
     for text in (
@@ -28,7 +28,7 @@ _NOT_PUBLIC = tuple(
 
 
 def resolve(host: str, port: int) -> list[Address]:
-    """Every address of a host. Raises OSError when it has none."""
+    """Resolve a host name to all of its IP addresses, or raise `OSError`."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     # A scope (fe80::1%eth0) does not make an address public.
     texts = dict.fromkeys(str(entry[4][0]).split("%")[0] for entry in found)
@@ -36,7 +36,7 @@ def resolve(host: str, port: int) -> list[Address]:
 
 
 def is_public(address: Address) -> bool:
-    """Whether an address belongs to the public internet, also when it is an IPv4 address in IPv6 clothes."""
+    """Return whether an address is on the public internet, unwrapping IPv4-mapped and NAT64 addresses."""
     if isinstance(address, ipaddress.IPv6Address):
         inner = address.ipv4_mapped
         if inner is None and address in _NAT64:

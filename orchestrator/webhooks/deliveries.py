@@ -1,8 +1,8 @@
-"""Deliveries of webhooks, which the worker makes.
+"""Webhook delivery by the worker.
 
-A delivery is one event for one subscription. It is tried until the receiver answers with 2xx, at growing
-distances, and is dead after the last attempt; replaying it starts over. Its message id never changes, so that
-a receiver can tell a repetition from news.
+A delivery sends one event to one subscription. It is retried with exponential backoff until the receiver
+responds with 2xx, and is marked dead after the last attempt. Its message id never changes, so receivers can
+deduplicate.
 """
 
 import json
@@ -33,10 +33,10 @@ _INITIAL_BACKOFF_S = 5
 _MAX_BACKOFF_S = 6 * 3600
 _EVENTS_AT_ONCE = 200
 _MAX_PER_SUBSCRIPTION = 4
-"""Deliveries of a subscription at a time; none waits for the receiver of another subscription."""
+"""Concurrent deliveries per subscription, so that a slow receiver does not delay the others."""
 DELIVERIES_KEPT_S = 30 * 24 * 3600
 CLAIM_S = 120
-"""How long a delivery that a worker took is left to it; one that died leaves it to the next."""
+"""How long a worker's claim on a delivery lasts. After a crash, the delivery is retried then."""
 
 
 logger = logging.getLogger(__name__)
@@ -44,11 +44,9 @@ logger = logging.getLogger(__name__)
 
 @dataclass
 class WebhookDeliveries:
-    """Makes deliveries out of events, and makes them arrive; for the worker.
+    """Turns events into deliveries and sends them, at least once.
 
-    Receivers are slow or gone at times, so posting happens on threads of its own and never holds up the
-    chain's work. A worker that dies in between leaves deliveries pending: they are tried again, and the
-    receiver may get one twice under the same message id.
+    Requests run in their own threads, so that a slow receiver never delays the worker's chain loop.
     """
 
     database: Database
@@ -59,13 +57,13 @@ class WebhookDeliveries:
         default_factory=lambda: ThreadPoolExecutor(_MAX_PER_SUBSCRIPTION * MAX_SUBSCRIPTIONS, "webhook")
     )
     _busy: dict[Future[None], int] = field(default_factory=dict)
-    """The subscription of each delivery that is under way."""
+    """The subscription id of each delivery in progress."""
     _cleaned_unix_s: int = 0
     _lock: threading.Lock = field(default_factory=threading.Lock)
-    """Of the threads one at a time uses the records, for which the chain's work would wait."""
+    """Lets only one delivery thread use the database at a time, leaving it free for the chain loop."""
 
     def run_once(self) -> None:
-        """Queue what is new, and start what is due, as far as its subscription has places."""
+        """Queue deliveries for new events, and start those that are due."""
         self._queue_new()
         done = [future for future in self._busy if future.done()]
         for future in done:
@@ -82,7 +80,7 @@ class WebhookDeliveries:
             future.result()
 
     def close(self) -> None:
-        """Wait for what is under way and start nothing more."""
+        """Wait for the deliveries in progress, and cancel the rest."""
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _queue_new(self) -> None:
@@ -121,7 +119,7 @@ class WebhookDeliveries:
         return claimed
 
     def _deliver(self, delivery: Delivery) -> None:
-        """Try a delivery and note how it went; left to whoever has the lease when this worker has not."""
+        """Attempt a delivery. If the lease is lost, the new worker retries it."""
         with suppress(LeaseLostError):
             self._try(delivery)
 
@@ -135,7 +133,7 @@ class WebhookDeliveries:
         now_unix_s = self.clock.now_unix_s()
         with self._lock, self.database.write() as unit:
             tried = unit.get(Delivery, delivery.id)
-            # Not over what happened meanwhile: a replay, or another worker after this one took too long.
+            # Do not overwrite a replay, or the result of another worker after our claim expired.
             if tried is None or tried != delivery:
                 return
             tried.changed_unix_s, tried.response_status = now_unix_s, response_status
@@ -152,7 +150,7 @@ class WebhookDeliveries:
     def _post(
         self, delivery: Delivery, subscription: Subscription, event: StreamEvent
     ) -> tuple[int | None, str | None]:
-        """The receiver's status, and why that is no delivery (None when it is one)."""
+        """Send a signed event. Return the HTTP status, if any, and an error message or None on success."""
         body = build_payload(event)
         sent_at = datetime.fromtimestamp(self.clock.now_unix_s(), UTC)
         signer = Webhook(self.key.secret(subscription.salt))
@@ -173,7 +171,7 @@ class WebhookDeliveries:
 
 
 def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Delivery | None:
-    """The pending delivery whose time came first, of a subscription that has a place for it."""
+    """Return the most overdue delivery among subscriptions that are below their concurrency limit."""
     full = [subscription for subscription, count in under_way.items() if count >= _MAX_PER_SUBSCRIPTION]
     pending = select(Delivery).filter_by(status=DeliveryStatus.PENDING)
     due = pending.where(Delivery.next_unix_s <= now_unix_s, Delivery.subscription.not_in(full))
@@ -181,7 +179,7 @@ def _next_due(unit: UnitOfWork, now_unix_s: int, under_way: Counter[int]) -> Del
 
 
 def build_payload(event: StreamEvent) -> str:
-    """What a receiver gets: the standard's type, timestamp and data."""
+    """Serialise an event as a Standard Webhooks payload, with `type`, `timestamp` and `data`."""
     announcement = event.announcement
     timestamp = datetime.fromtimestamp(event.created_unix_s, UTC).isoformat().replace("+00:00", "Z")
     data = {
@@ -195,6 +193,6 @@ def build_payload(event: StreamEvent) -> str:
 
 
 def backoff_s(attempts: int) -> int:
-    """How long to wait after so many attempts: 5 s, then four times longer each time, at most 6 hours."""
-    # The exponent is bounded first, so that no number grows without need.
+    """Return the delay after a number of failed attempts: 5 s, quadrupling up to 6 hours."""
+    # Cap the exponent first, to avoid huge intermediate numbers.
     return int(min(_INITIAL_BACKOFF_S * 4 ** min(attempts - 1, 10), _MAX_BACKOFF_S))

@@ -1,9 +1,8 @@
-"""Posts to receivers of webhooks.
+"""The HTTP client for webhooks, hardened against server-side request forgery.
 
-The name is resolved here, every address that it has is checked, and the connection goes to one that was
-checked: a name that changes its mind between the check and the connection (DNS rebinding) gains nothing. The
-certificate is still checked against the name. Redirects are not followed, proxies of the environment are not
-used, and an answer is read no further than its headers.
+The host name is resolved once, all of its addresses are checked, and the connection goes to a checked
+address, which defeats DNS rebinding. The certificate is still verified against the name. Redirects and proxy
+variables are ignored, and the response body is never read.
 """
 
 import asyncio
@@ -16,7 +15,6 @@ from orchestrator.common.errors import WebhookRefusedError
 from orchestrator.webhooks.addresses import Address, is_public, resolve
 from orchestrator.webhooks.ports import WebhookDeliveryError
 
-# Imported when it is used: the API starts faster, and most hubs have few webhooks or none.
 if TYPE_CHECKING:
     import httpx
 
@@ -27,7 +25,13 @@ Resolve = Callable[[str, int], list[Address]]
 
 
 class HttpReceivers:
-    """``WebhookReceivers`` over HTTP; ``development`` allows plain HTTP and this machine."""
+    """Sends webhooks over HTTPS.
+
+    Args:
+        development: Also allow plain HTTP and loopback addresses.
+        timeout_s: Total time for one delivery.
+        resolve: DNS resolver.
+    """
 
     def __init__(self, development: bool, timeout_s: float = 10.0, resolve: Resolve = resolve) -> None:
         self._development = development
@@ -35,28 +39,23 @@ class HttpReceivers:
         self._resolve = resolve
 
     def check(self, url: str) -> None:
-        """Whether a webhook may go there. Raises WebhookRefusedError."""
+        """Raise `WebhookRefusedError` unless webhooks may be sent to this URL."""
         self._target(url)
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """The status of the receiver's answer.
-
-        Raises:
-            WebhookRefused: it may not go there (any more).
-            WebhookDeliveryError: there was no answer, or not in time.
-        """
+        """Send a webhook and return the HTTP status. See `WebhookReceivers.post`."""
         return asyncio.run(self._post(url, body, headers))
 
     async def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
         import httpx
 
         try:
-            # One deadline for everything: a receiver that trickles would otherwise hold us for ever.
+            # One total timeout, since a trickling receiver would never hit a read timeout.
             async with asyncio.timeout(self._timeout_s):
                 parsed, address = await asyncio.to_thread(self._target, url)
                 return await self._send(parsed, address, body, headers)
         except TimeoutError as error:
-            raise WebhookDeliveryError(f"no answer within {self._timeout_s:.0f} s") from error
+            raise WebhookDeliveryError(f"no response within {self._timeout_s:.0f} s") from error
         except (httpx.HTTPError, CaBundleError) as error:
             raise WebhookDeliveryError(f"{type(error).__name__}: {error}") from error
 
@@ -64,7 +63,7 @@ class HttpReceivers:
         import httpx
 
         sent = {**headers, "Host": url.netloc.decode("ascii")}
-        # The connection goes to the address, the handshake and the certificate are about the name.
+        # Connect to the checked address, but use the host name for TLS.
         extensions = {"sni_hostname": url.raw_host.decode("ascii")}
         async with httpx.AsyncClient(
             verify=load_ssl_context(), trust_env=False, follow_redirects=False, timeout=self._timeout_s
@@ -84,7 +83,7 @@ class HttpReceivers:
         except (OSError, UnicodeError) as error:
             raise WebhookRefusedError("the receiver's name does not resolve") from error
         if not addresses or not all(self._allows(address) for address in addresses):
-            # One bad address is enough: which one a connection takes is not for the name to decide.
+            # A single private address disqualifies the host.
             raise WebhookRefusedError("the receiver is not at a public address")
         return url, addresses[0]
 
@@ -105,9 +104,9 @@ class HttpReceivers:
             raise WebhookRefusedError("the address is not a URL") from error
         if url.scheme not in schemes:
             raise WebhookRefusedError(f"the address must begin with {' or '.join(schemes)}://")
-        # What two readers of URLs understand differently is made to be misunderstood.
+        # Reject URLs that two parsers read differently, a common way to bypass such checks.
         if not host or differs or "\\" in text:
-            raise WebhookRefusedError("the address names no host clearly")
+            raise WebhookRefusedError("the URL's host is missing or ambiguous")
         if url.userinfo or url.fragment:
             raise WebhookRefusedError("the address may have neither credentials nor a fragment")
         return url

@@ -1,23 +1,28 @@
-"""What the hub asks of the receivers of webhooks."""
+"""The interface for sending webhooks."""
 
 from collections.abc import Mapping
 from typing import Protocol
 
 
 class WebhookDeliveryError(Exception):
-    """A receiver did not answer; the message says why."""
+    """The receiver did not respond."""
 
 
 class WebhookReceivers(Protocol):
-    """Whoever is told of what happens."""
+    """Validates webhook URLs and sends requests to them."""
 
     def check(self, url: str) -> None:
-        """Whether a webhook may go there. Raises WebhookRefusedError."""
+        """Raise `WebhookRefusedError` unless webhooks may be sent to this URL."""
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """The status of the receiver's answer, whatever it is.
+        """Send a POST request and return its HTTP status, even an error status.
+
+        Args:
+            url: The receiver's URL, which is checked again.
+            body: The payload.
+            headers: Request headers, including the signature.
 
         Raises:
-            WebhookRefused: it may not go there (any more).
-            WebhookDeliveryError: there was no answer, or not in time.
+            WebhookRefusedError: The URL is no longer allowed.
+            WebhookDeliveryError: The receiver did not respond in time.
         """

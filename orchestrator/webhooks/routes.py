@@ -1,4 +1,4 @@
-"""Webhooks: who is told of what happens, and what became of telling them."""
+"""REST endpoints for webhooks and their deliveries."""
 
 from http import HTTPStatus
 from typing import Annotated
@@ -24,7 +24,7 @@ _WEBHOOKS = Listing("webhooks", (int,))
 
 
 class WebhookRequest(Body):
-    """A receiver, and of what it is to be told: kinds of events, ``round.*`` for a family, none for all."""
+    """A receiver's URL and the event kinds to send. `round.*` selects a family; an empty list means all."""
 
     model_config = ConfigDict(
         json_schema_extra={"example": {"url": "https://hooks.example.org/collegium", "kinds": ["round.*"]}}
@@ -36,27 +36,27 @@ class WebhookRequest(Body):
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookSecretResponse:
-    """Tell a receiver of what happens from now on; the answer is the only one that has the secret."""
+    """Subscribe a URL to future events. The signing secret is shown only in this response."""
     created, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
     return WebhookSecretResponse.from_source(created, secret=secret)
 
 
 @router.get("")
 def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookResponse]:
-    """All webhooks, by number."""
+    """List all webhooks."""
     page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
     return _WEBHOOKS.to_response(page.map(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
 def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Tell the receiver nothing more; its secret is worthless then."""
+    """Delete a webhook and its deliveries."""
     services[WebhookService].remove(webhook)
 
 
 @router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
 def send_test_event(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
-    """Tell this receiver, and no other, of an event `webhook.test`."""
+    """Send a `webhook.test` event to this webhook only."""
     services[WebhookService].send_test_event(webhook)
 
 
@@ -64,7 +64,7 @@ def send_test_event(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) 
 def list_deliveries(
     webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[DeliveryResponse]:
-    """A webhook's deliveries, newest first."""
+    """List a webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
     page = services[WebhookService].deliveries(webhook, paging.after(listing), paging.limit)
     return listing.to_response(page.map(DeliveryResponse.model_validate))
@@ -74,5 +74,5 @@ def list_deliveries(
 def replay_delivery(
     webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesOfApp, _: Caller
 ) -> DeliveryResponse:
-    """Deliver once more, under the same message id."""
+    """Send a delivery again, with the same message id."""
     return DeliveryResponse.model_validate(services[WebhookService].replay(webhook, delivery))

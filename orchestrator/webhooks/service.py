@@ -1,7 +1,7 @@
-"""Webhooks: subscriptions and their secrets.
+"""Webhook subscriptions and their signing secrets.
 
-A subscription's secret is derived, not kept: HMAC-SHA256 of its random salt under the hub's webhook key,
-which lies in a file. So the database alone gives nobody a secret, and the secret is shown once only.
+Secrets are not stored. Each is the HMAC-SHA256 of a random salt under the hub's master key, which is kept in
+a file, so the database alone reveals none of them.
 """
 
 import hashlib
@@ -33,19 +33,19 @@ _PATTERN = re.compile(r"[a-z_]{1,40}(?:\.(?:[a-z_]{1,40}|\*))?")
 
 @dataclass(frozen=True)
 class WebhookKey:
-    """What secrets are derived from."""
+    """The master key from which signing secrets are derived."""
 
     key: bytes = field(repr=False)
 
     def secret(self, salt: bytes) -> str:
-        """A subscription's secret, as the standard writes it."""
+        """Derive a subscription's secret, in the `whsec_` format of Standard Webhooks."""
         derived = hmac.new(self.key, b"collegium webhook\0" + salt, hashlib.sha256).digest()
         return "whsec_" + b64encode(derived).decode()
 
 
 @dataclass(frozen=True)
 class WebhookService:
-    """Subscriptions, for the API. Without a key there are none to be made."""
+    """Manages webhook subscriptions. Creating one needs the master key."""
 
     database: Database
     receivers: WebhookReceivers
@@ -53,21 +53,27 @@ class WebhookService:
     clock: Clock
 
     def subscribe(self, caller: Principal, url: str, kinds: tuple[str, ...]) -> tuple[Subscription, str]:
-        """A new subscription to what happens from now on, and its secret, which is never shown again.
+        """Subscribe a URL to future events.
 
-        It is deleted when the caller's credential is revoked.
+        Args:
+            caller: The admin. The subscription is deleted when this credential is revoked.
+            url: The receiver's URL.
+            kinds: Event kinds or families such as `round.*`; all if empty.
+
+        Returns:
+            The subscription and its secret, which cannot be retrieved later.
 
         Raises:
-            UnavailableError: this hub has no key for webhooks.
-            WebhookRefusedError: the address is not a public one over HTTPS.
-            UnprocessableError: a kind is none, or there are too many webhooks.
+            UnavailableError: Webhooks are disabled.
+            WebhookRefusedError: The URL is not a public HTTPS address.
+            UnprocessableError: A kind is malformed, or there are too many webhooks.
         """
         if self.key is None:
             raise UnavailableError("webhooks are off: the hub's webhook_key_file is not set")
         for kind in kinds:
             if not is_kind_pattern(kind):
                 raise UnprocessableError(
-                    f"{kind[:80]!r} is no kind of events, such as round.final or round.*"
+                    f"{kind[:80]!r} is not an event kind, such as round.final or round.*"
                 )
         self.receivers.check(url)
         salt = secrets.token_bytes(_SALT_BYTES)
@@ -82,12 +88,12 @@ class WebhookService:
         return created, self.key.secret(salt)
 
     def list(self, after: Key | None, limit: int) -> Page[Subscription]:
-        """Subscriptions, by number."""
+        """Return one page of subscriptions, by id."""
         with self.database.read() as unit:
             return unit.page(select(Subscription), Subscription.id, after, limit)
 
     def with_newest_deliveries(self) -> Sequence[tuple[Subscription, Delivery | None]]:
-        """All subscriptions, by number, each with the newest delivery that was tried."""
+        """Return all subscriptions, each with its most recently attempted delivery."""
         newest = select(func.max(Delivery.id)).where(Delivery.attempts > 0).group_by(Delivery.subscription)
         with self.database.read() as unit:
             tried = {
@@ -100,19 +106,28 @@ class WebhookService:
             ]
 
     def remove(self, subscription: int) -> None:
-        """Forget a subscription and its deliveries. Raises NotFoundError."""
+        """Delete a subscription and its deliveries, or raise `NotFoundError`."""
         with self.database.write() as unit:
             unit.delete(_subscription(unit, subscription))
 
     def send_test_event(self, subscription: int) -> None:
-        """Have one receiver told of an event that means nothing. Raises NotFoundError."""
+        """Queue a test event for one subscription, or raise `NotFoundError`."""
         with self.database.write() as unit:
             announcement = Announcement(TEST_EVENT, facts={"webhook": _subscription(unit, subscription).id})
             unit[StreamRepository].append(announcement, self.clock.now_unix_s())
             unit.note_change()
 
     def deliveries(self, subscription: int, after: Key | None, limit: int) -> Page[Delivery]:
-        """A subscription's deliveries, newest first. Raises NotFoundError."""
+        """Return one page of a subscription's deliveries, newest first.
+
+        Args:
+            subscription: Subscription id.
+            after: Pagination key to start after.
+            limit: Page size.
+
+        Raises:
+            NotFoundError: The subscription does not exist.
+        """
         before = NEWEST if after is None else int(after[0])
         query = select(Delivery).filter_by(subscription=subscription).where(Delivery.id < before)
         with self.database.read() as unit:
@@ -121,7 +136,7 @@ class WebhookService:
         return Page.from_rows(found, limit, lambda delivery: (delivery.id,))
 
     def replay(self, subscription: int, delivery: int) -> Delivery:
-        """Deliver once more, under the same message id, whatever became of it. Raises NotFoundError."""
+        """Queue a delivery again with the same message id, whatever its status. Raises `NotFoundError`."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             found = unit.get(Delivery, delivery)
@@ -140,5 +155,5 @@ def _subscription(unit: UnitOfWork, subscription: int) -> Subscription:
 
 
 def is_kind_pattern(pattern: str) -> bool:
-    """Whether it is a kind of events or a family of kinds, by its form."""
+    """Return whether a string has the form of an event kind or a family such as `round.*`."""
     return _PATTERN.fullmatch(pattern) is not None
