@@ -13,6 +13,7 @@ from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
 from collegium.system.clock import Clock, SystemClock
+from collegium.system.retry import backoff_delay_s
 from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, SiteStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
@@ -73,15 +74,17 @@ class StatusReporter:
             return
         try:
             self._report(now_s)
-            self._backoff_s = POLL_INTERVAL_S
+            self._failures = 0
         except (HubError, TierGlobalError, ProtocolError, OSError) as error:
             reason = error.detail if isinstance(error, InnerJobError) else str(error)
             log.warning("could not report the node's status: %s", sanitize_excerpt(reason))
             self._reported = None
             if isinstance(error, HubError) and error.status == HTTPStatus.UNAUTHORIZED:
                 self._sign_in_at_s = now_s
-            self._retry_at_s = now_s + self._backoff_s
-            self._backoff_s = min(2 * self._backoff_s, MAX_REFRESH_INTERVAL_S)
+            self._failures += 1
+            self._retry_at_s = now_s + backoff_delay_s(
+                self._failures, POLL_INTERVAL_S, MAX_REFRESH_INTERVAL_S
+            )
 
     def _report(self, now_s: float) -> None:
         if self._observed is None or now_s >= self._refresh_at_s:

@@ -6,6 +6,7 @@ import sys
 import pytest
 
 PROCESSES = (
+    "collegium.chain.bindings",
     "orchestrator.app",
     "orchestrator.worker.loop",
     "orchestrator.chain.reader",

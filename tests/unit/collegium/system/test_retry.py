@@ -1,6 +1,8 @@
 """Pauses after failures: they grow to a limit, however long something fails, and are forgotten."""
 
-from collegium.system.retry import BACKOFF_RESET_S, INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
+import pytest
+
+from collegium.system.retry import BACKOFF_RESET_S, INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff, call_with_retry
 from tests.support.global_sim import SimClock
 
 
@@ -27,3 +29,31 @@ def test_what_has_worked_for_long_is_tried_again_soon() -> None:
     assert [pause_s(backoff, clock) for _ in range(9)][-1] == MAX_BACKOFF_S
     clock.sleep(BACKOFF_RESET_S + 1)
     assert pause_s(backoff, clock) == INITIAL_BACKOFF_S
+
+
+def test_call_with_retry_doubles_the_delay_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    delays_s: list[float] = []
+    monkeypatch.setattr("time.sleep", delays_s.append)
+
+    def operation() -> str:
+        if len(delays_s) < 7:
+            raise ConnectionError
+        return "done"
+
+    assert call_with_retry(operation, ConnectionError, timeout_s=60) == "done"
+    assert delays_s == [0.25, 0.5, 1, 2, 4, 5, 5]
+
+
+@pytest.mark.parametrize(("error", "timeout_s"), [(ConnectionError, 0), (KeyError, 60)])
+def test_call_with_retry_raises_after_the_timeout_or_for_other_errors(
+    error: type[Exception], timeout_s: float
+) -> None:
+    calls: list[None] = []
+
+    def operation() -> None:
+        calls.append(None)
+        raise error
+
+    with pytest.raises(error):
+        call_with_retry(operation, ConnectionError, timeout_s)
+    assert len(calls) == 1
