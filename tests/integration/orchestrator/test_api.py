@@ -358,7 +358,7 @@ def test_a_client_that_hangs_up_is_no_error(rig: Rig, caplog: pytest.LogCaptureF
 
 
 def test_the_number_of_uploads_is_bounded(rig: Rig) -> None:
-    rig.app.state.uploads = Uploads(most=0)
+    rig.app.state.uploads = Uploads(limit=0)
     response = rig.coordinator.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")
 
