@@ -65,7 +65,8 @@ class StatusReporter:
         self._reported: NetworkStatus | None = None
         self._summaries: dict[str, EgressSummary] = {}
         self._refresh_at_s = self._sign_in_at_s = self._summaries_at_s = self._retry_at_s = -math.inf
-        self._refresh_interval_s = self._backoff_s = POLL_INTERVAL_S
+        self._refresh_interval_s = POLL_INTERVAL_S
+        self._failures = 0
 
     def run_once(self) -> None:
         """Send the reports that are due. Failures are logged and retried with exponential backoff."""
