@@ -73,10 +73,10 @@ def remove_template(
 ) -> CommandResult:
     """Remove a task template."""
     api.delete_task_template(digest)
-    return CommandResult({"template": digest}, f"removed task template {digest}")
+    return CommandResult({"task_template": digest}, f"removed task template {digest}")
 
 
 def _format_template(template: "TaskTemplateResponse") -> str:
     rank = f" of rank {template.rank}" if template.rank else ""
     details = f"{template.base_model}, {template.method}{rank}, at most {template.max_tokens} tokens"
-    return f"{template.offer}  {details}"
+    return f"{template.task_template}  {details}"

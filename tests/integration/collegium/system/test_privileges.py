@@ -44,7 +44,7 @@ from orchestrator.cli import inputs
 from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
-from orchestrator.settings import Settings, SettingsError, settings_of
+from orchestrator.settings import Settings, SettingsError, build_settings
 from tests.support.job_commands import run_job_command
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
@@ -284,13 +284,13 @@ def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
             HospitalSettings.read(settings)
     config = top / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):
-        settings_of({"artifact_folder": top / "users"}, config)
+        build_settings({"artifact_folder": top / "users"}, config)
     with pytest.raises(SettingsError, match="certificate_key_file"):
-        settings_of({"user": USER.pw_name, "certificate_key_file": top / "users/key"}, config)
+        build_settings({"user": USER.pw_name, "certificate_key_file": top / "users/key"}, config)
 
 
 def hub_settings(top: Path, **values: object) -> Settings:
-    return settings_of({"user": USER.pw_name, **values}, top / "roots/hub.toml")
+    return build_settings({"user": USER.pw_name, **values}, top / "roots/hub.toml")
 
 
 def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> None:

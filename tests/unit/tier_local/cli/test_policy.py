@@ -34,10 +34,10 @@ def hospital(tmp_path: Path) -> Hospital:
 def left(hospital: Hospital) -> Hospital:
     """A hospital that has trained once under a floor."""
     hospital.permit(privacy=FLOOR)
-    guard = hospital.guard()
-    guard.admit(hospital.spec)
-    guard.begin_work(24)
-    guard.release_result(make_tensors(1), SiteResult(adapter=make_tensors(2)))
+    enforcer = hospital.enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(24)
+    enforcer.release_result(make_tensors(1), SiteResult(adapter=make_tensors(2)))
     return hospital
 
 
