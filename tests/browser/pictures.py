@@ -11,7 +11,7 @@ from tests.browser.chromium import NARROW, Tabs, running_chromium, showcase
 from tests.support.dashboard_showcase import PAGES
 from tests.support.paths import REPOSITORY
 
-FOLDER = REPOSITORY / "docs" / "pictures"
+FOLDER = REPOSITORY / "docs/pictures"
 MADE_FROM = FOLDER / "made-from.sha256"
 VARIANTS = {
     "": {},

@@ -11,7 +11,7 @@ from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
 from tests.support.paths import REPOSITORY
 
-DOCUMENT = REPOSITORY / "docs" / "validators.md"
+DOCUMENT = REPOSITORY / "docs/validators.md"
 FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 
 

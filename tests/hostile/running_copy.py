@@ -25,7 +25,7 @@ from tier_global.node.config import NodeConfig
 TIMEOUT_S = 60.0
 HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]
 """The network that attacks, and the one whose things it is after."""
-_DESCRIPTION = REPOSITORY / "docs" / "openapi.json"
+_DESCRIPTION = REPOSITORY / "docs/openapi.json"
 
 
 @dataclass(frozen=True)

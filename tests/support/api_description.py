@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.support.paths import REPOSITORY
 
-FILE = REPOSITORY / "docs" / "openapi.json"
+FILE = REPOSITORY / "docs/openapi.json"
 
 if __name__ == "__main__":
     from orchestrator.app import build_openapi_schema

@@ -7,7 +7,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.protocol.views import RoundView
 from tests.support.paths import REPOSITORY
 
-DESCRIPTION = json.loads((REPOSITORY / "docs" / "openapi.json").read_text())
+DESCRIPTION = json.loads((REPOSITORY / "docs/openapi.json").read_text())
 
 
 def _example(path: str) -> dict[str, Any]:

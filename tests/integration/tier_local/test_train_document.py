@@ -12,7 +12,7 @@ import pytest
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 
-DOCUMENT = REPOSITORY / "docs" / "train.md"
+DOCUMENT = REPOSITORY / "docs/train.md"
 
 
 def write_records(file: Path, columns: str, encoding: str) -> None:

@@ -18,7 +18,7 @@ from contracts.task.parent import Parent, next_parent
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import DEPLOYMENT, address, digest
 
-PAGE = (REPOSITORY / "docs" / "protocol.md").read_text()
+PAGE = (REPOSITORY / "docs/protocol.md").read_text()
 RULES = [
     {"rule": "mean"},
     {"rule": "weighted_mean"},
