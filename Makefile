@@ -126,14 +126,14 @@ require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-
 DEPLOY_PACKAGES := acl iproute2 nginx-light postgresql python3-venv
 
 .PHONY: test-deploy
-test-deploy: setup ## the commands of docs/deploy.md and deploy-network.md, on machines of their own (namespaces, as root; installs packages)
+test-deploy: setup ## the commands of docs/how-to/deploy-hub.md and deploy-network.md, on machines of their own (namespaces, as root; installs packages)
 	$(call require_packages,$(DEPLOY_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
 
 CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
 
 .PHONY: test-containers
-test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the commands of docs/containers.md with podman (as root; installs packages)
+test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the commands of docs/how-to/containers.md with podman (as root; installs packages)
 	$(call require_packages,$(CONTAINER_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy/containers $(PYTEST_ARGS)
 
@@ -203,9 +203,9 @@ pictures: setup ## a picture of every page of the dashboard, into docs/pictures;
 
 .PHONY: tables
 tables: setup ## write the pages that are made from the code
-	$(BIN)/python -m tier_local.nvflare_patches.message_rules > docs/inner-messages.md
-	$(BIN)/python -m deploy.hub.settings_file > docs/settings.md
-	$(BIN)/python -m deploy.network.reference > docs/settings-network.md
+	$(BIN)/python -m tier_local.nvflare_patches.message_rules > docs/reference/nvflare-messages.md
+	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
+	$(BIN)/python -m deploy.network.reference > docs/reference/network-settings.md
 
 .PHONY: artifacts
 artifacts: setup ## compile the contracts and rewrite the committed ABI and bytecode

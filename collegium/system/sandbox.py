@@ -1,4 +1,4 @@
-"""A Linux process sandbox built on Landlock, seccomp and capabilities (``docs/confinement.md``).
+"""A Linux process sandbox built on Landlock, seccomp and capabilities (``docs/explanation/sandboxing.md``).
 
 Run ``python -m collegium.system.sandbox --read FOLDER --write FOLDER -- COMMAND ...``, or build that command
 line with ``Sandbox(read=..., write=...).command([...])``. The restrictions apply to all descendants:

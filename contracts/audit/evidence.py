@@ -31,7 +31,7 @@ Check it without the hub:
 
 The hub created this file, so it proves nothing by itself. The command checks it against the
 chain. Choose the endpoint yourself. Get deployment.json and the accounts in signers.txt from
-the council, not from the hub. Collegium's docs/validators.md explains the result.
+the council, not from the hub. Collegium's docs/how-to/validators.md explains the result.
 
 artifacts/       the task's spec, adapters, reports and models, each named by its SHA-256
                  (the spec is {spec})

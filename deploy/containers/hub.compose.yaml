@@ -1,4 +1,4 @@
-# A hub on one machine (docs/containers.md). Its files are in ./hub; each service mounts only those it needs.
+# A hub on one machine (docs/how-to/containers.md). Its files are in ./hub; each service mounts only those it needs.
 
 x-hardened: &hardened
   image: localhost/collegium-hub:${COLLEGIUM_VERSION:-0.1.0}

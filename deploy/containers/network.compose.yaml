@@ -1,4 +1,4 @@
-# A network's node and one hospital (docs/containers.md). On each machine, start only its own services.
+# A network's node and one hospital (docs/how-to/containers.md). On each machine, start only its own services.
 
 x-hardened: &hardened
   read_only: true

@@ -1,4 +1,4 @@
-"""How the networks of a local run come into the consortium: as ``docs/enrolment.md`` says."""
+"""How the networks of a local run come into the consortium: as ``docs/how-to/enrolment.md`` says."""
 
 from collections.abc import Mapping
 

@@ -461,6 +461,6 @@ class MainJob:
         self._console.print(
             f"  (open it and press Sign in: it works once;\n"
             f"  later: {self.addresses.orchestrator_url} with the token in {token_file};\n"
-            "  docs/dashboard.md says how to be the administrator)",
+            "  docs/how-to/dashboard.md says how to be the administrator)",
             soft_wrap=True,
         )

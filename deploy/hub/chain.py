@@ -141,7 +141,7 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
     return note(
         "randomness",
         "blockhash differs from this chain's block hashes, as on Arbitrum: the sequencer can choose the "
-        "seeds, and validators cannot check old ones; see docs/chains.md for another source",
+        "seeds, and validators cannot check old ones; see docs/how-to/chains.md for another source",
     )
 
 

@@ -29,7 +29,7 @@ from orchestrator.settings import Settings
 app = CommandGroup(
     no_args_is_help=True,
     add_completion=False,
-    help="Set up and operate the hub on this machine (docs/deploy.md).",
+    help="Set up and operate the hub on this machine (docs/how-to/deploy-hub.md).",
 )
 
 _HUB_PANEL, _CONTRACTS_PANEL = "Settings of a new hub", "Contracts"

@@ -203,7 +203,7 @@ def _check_certificates(settings: Settings, config: Path) -> Checks:
         yield failed(name, problem) if problem else validity
     if settings.ca_file is not None:
         yield _check_validity(
-            "CA", settings.ca_file, "see docs/deploy.md: every node needs the new CA certificate"
+            "CA", settings.ca_file, "see docs/how-to/deploy-hub.md: every node needs the new CA certificate"
         )
 
 

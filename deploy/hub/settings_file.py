@@ -1,4 +1,4 @@
-"""Generation of a new hub.toml and of ``docs/settings.md``, both from the ``Settings`` model."""
+"""Generation of a new hub.toml and of ``docs/reference/hub-settings.md``, both from the ``Settings`` model."""
 
 import os
 import sys

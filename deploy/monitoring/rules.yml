@@ -1,4 +1,4 @@
-# Alerting rules. docs/operations.md says what to do about each alert.
+# Alerting rules. docs/how-to/operations.md says what to do about each alert.
 groups:
   - name: collegium
     rules:

@@ -1,4 +1,4 @@
-"""Generator of ``docs/settings-network.md``: run ``python -m deploy.network.reference``."""
+"""Generator of ``docs/reference/network-settings.md``: run ``python -m deploy.network.reference``."""
 
 import sys
 

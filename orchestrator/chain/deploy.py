@@ -99,7 +99,7 @@ def deploy(
 
 def _check_randomness(rpc: Rpc, address: str) -> str:
     """Return the code hash of an ``IRandomness``. Rounds can never change it, so a mistake must show now."""
-    remedy = "use a contract that implements IRandomness (docs/chains.md)"
+    remedy = "use a contract that implements IRandomness (docs/how-to/chains.md)"
     code = parse_bytes(rpc.request("eth_getCode", address, "latest"), "code")
     if not code:
         raise ContractRevertError(f"there is no source of randomness at {address}; {remedy}")

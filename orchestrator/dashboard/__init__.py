@@ -1,6 +1,6 @@
 """The dashboard: pages that the server makes, and that read themselves again when something happens.
 
-``pages/`` has the routes, ``templates/`` the pages, ``texts/`` all that users read. ``docs/dashboard.md``.
+``pages/`` has the routes, ``templates/`` the pages, ``texts/`` all that users read. ``docs/how-to/dashboard.md``.
 """
 
 from orchestrator.dashboard import live, provider_sign_in, sign_in, static_files

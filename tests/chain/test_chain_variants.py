@@ -1,4 +1,4 @@
-"""What docs/chains.md promises: an old EVM, a custom source of randomness, and Arbitrum-like chains."""
+"""What docs/how-to/chains.md promises: an old EVM, a custom source of randomness, and Arbitrum-like chains."""
 
 import os
 import re
@@ -34,7 +34,7 @@ from tests.chain.test_verify import PINNED
 from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
 from tests.chain.world import MEMBERS, World
 
-PAGE = (PROJECT.parents[1] / "docs/chains.md").read_text()
+PAGE = (PROJECT.parents[1] / "docs/how-to/chains.md").read_text()
 OPERATOR_KEY = RICH_KEYS[1]
 
 

@@ -211,7 +211,7 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
 
 
 def test_the_document_can_be_pasted(world: World) -> None:
-    page = (REPOSITORY / "docs/council.md").read_text()
+    page = (REPOSITORY / "docs/how-to/council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "initial_adapter_digest"})
     terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)
     terms.require_creatable(min_phase_s=600, now_unix_s=0)

@@ -1,4 +1,4 @@
-"""The commands of docs/validators.md, run as they stand there, say what the document says."""
+"""The commands of docs/how-to/validators.md, run as they stand there, say what the document says."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from tests.chain.stage import FOUNDERS
 from tests.chain.story import Story
 from tests.support.paths import REPOSITORY
 
-DOCUMENT = REPOSITORY / "docs/validators.md"
+DOCUMENT = REPOSITORY / "docs/how-to/validators.md"
 FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 
 

@@ -1,4 +1,4 @@
-"""A consortium as ``docs/deploy.md`` leaves it: a chain, a council, and a hub that runs.
+"""A consortium as ``docs/how-to/deploy-hub.md`` leaves it: a chain, a council, and a hub that runs.
 
 Other pages go on from here, on further machines.
 """

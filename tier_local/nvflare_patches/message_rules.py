@@ -2,7 +2,7 @@
 
 This module patches nothing; `message_filter` applies the table to every incoming message. Unlisted messages
 are refused, as are those listed without a route. The topic `*` covers a whole channel. Running this module
-prints `docs/inner-messages.md`.
+prints `docs/reference/nvflare-messages.md`.
 
 Tests: `tests/unit/tier_local/nvflare_patches/test_message_filter.py`, which also checks that every topic of
 the installed NVFlare is listed.

@@ -48,7 +48,7 @@ def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
 
 
 def test_all_that_names_a_version_names_this_one() -> None:
-    files = "deploy/containers deploy/kubernetes docs/containers.md"
+    files = "deploy/containers deploy/kubernetes docs/how-to/containers.md"
     named = Shell(ROOT).run(rf"grep -rhoP '(collegium-(\w+:)?|VERSION:-)\K\d+\.\d+\.\d+' {files}")
     assert set(named.split()) == {VERSION}
     assert f"\n## {VERSION}" in (ROOT / "CHANGELOG.md").read_text()

@@ -1,4 +1,4 @@
-"""The commands of docs/train.md, run as they stand there, one after the other."""
+"""The commands of docs/tutorials/train.md, run as they stand there, one after the other."""
 
 import json
 import os
@@ -12,7 +12,7 @@ import pytest
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 
-DOCUMENT = REPOSITORY / "docs/train.md"
+DOCUMENT = REPOSITORY / "docs/tutorials/train.md"
 
 
 def write_records(file: Path, columns: str, encoding: str) -> None:

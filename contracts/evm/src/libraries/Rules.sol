@@ -51,7 +51,7 @@ struct Tally {
 
 /// @title Rules
 /// @notice The rules of a round as pure functions: draw, tally, outcome and points.
-/// @dev `docs/protocol.md` specifies them, and `contracts/protocol/settlement.py` implements them in Python.
+/// @dev `docs/reference/protocol.md` specifies them, and `contracts/protocol/settlement.py` implements them in Python.
 /// Every division rounds towards zero.
 /// Every threshold is a share of the nodes that were drawn, never of those whose messages arrived,
 /// so a relayer that drops votes can abort a round but cannot change its decision.

@@ -304,7 +304,7 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
     shown = {selector.metric for _, query in queries() for selector in asked(query)}
     # Two heights, of which the dashboard shows the difference.
     assert told - shown == {"collegium_indexed_block", "collegium_chain_head_block"}
-    page = (REPOSITORY / "docs/operations.md").read_text()
+    page = (REPOSITORY / "docs/how-to/operations.md").read_text()
     assert [name for name in sorted(told) if f"`{name.removesuffix('_bucket')}`" not in page] == []
 
 
@@ -324,7 +324,7 @@ def test_the_scrape_example_is_of_our_jobs_and_rules() -> None:
 
 
 def test_every_alert_is_explained() -> None:
-    page = (REPOSITORY / "docs/operations.md").read_text()
+    page = (REPOSITORY / "docs/how-to/operations.md").read_text()
     rules = yaml.safe_load((MONITORING / "rules.yml").read_text())
     for group in rules["groups"]:
         for rule in group["rules"]:

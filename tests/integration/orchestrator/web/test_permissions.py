@@ -22,7 +22,7 @@ OF_ARTIFACTS = ("get_artifact", "get_artifact_size")
 """For all roles, once the chain has made the artifact public."""
 HARMLESS_QUERIES = {"follow_events": {"after": "-1"}}
 """Refused after the role was looked at: a stream would never end."""
-ROLES_DOCUMENT = Path("docs/roles.md")
+ROLES_DOCUMENT = Path("docs/reference/roles.md")
 
 
 @pytest.fixture(scope="module")

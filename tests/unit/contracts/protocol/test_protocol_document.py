@@ -1,4 +1,4 @@
-"""docs/protocol.md is enough for a stranger: its lists are the ABI's, and its arithmetic gives our bytes."""
+"""docs/reference/protocol.md is enough for a stranger: its lists are the ABI's, and its arithmetic gives our bytes."""
 
 import re
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ from contracts.task.parent import Parent, next_parent
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import DEPLOYMENT, address, digest
 
-PAGE = (REPOSITORY / "docs/protocol.md").read_text()
+PAGE = (REPOSITORY / "docs/reference/protocol.md").read_text()
 RULES = [
     {"rule": "mean"},
     {"rule": "weighted_mean"},

@@ -69,7 +69,9 @@ def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) ->
 
 
 def test_the_page_is_what_the_code_says() -> None:
-    assert (REPOSITORY / "docs/settings.md").read_text() == render_settings_page(), "make tables"
+    assert (REPOSITORY / "docs/reference/hub-settings.md").read_text() == render_settings_page(), (
+        "make tables"
+    )
 
 
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:

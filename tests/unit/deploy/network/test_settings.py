@@ -5,4 +5,4 @@ from tests.support.paths import REPOSITORY
 
 
 def test_the_page_is_as_make_tables_writes_it() -> None:
-    assert (REPOSITORY / "docs/settings-network.md").read_text() == render_page()
+    assert (REPOSITORY / "docs/reference/network-settings.md").read_text() == render_page()

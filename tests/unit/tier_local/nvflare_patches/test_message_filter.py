@@ -314,4 +314,6 @@ def test_all_that_the_installed_nvflare_has_a_word_for_is_judged() -> None:
 
 
 def test_the_document_shows_the_table() -> None:
-    assert Path("docs/inner-messages.md").read_text() == render_markdown(), "`make tables` writes it again"
+    assert Path("docs/reference/nvflare-messages.md").read_text() == render_markdown(), (
+        "`make tables` writes it again"
+    )

@@ -25,7 +25,7 @@ from tier_local.policy.schema import (
 )
 from tier_local.rules import Rule
 
-DOCUMENT = REPOSITORY / "docs/policy.md"
+DOCUMENT = REPOSITORY / "docs/reference/hospital-policy.md"
 OTHER_DIGEST = "0x" + "ee" * 32
 MONDAY_NOON = datetime(2026, 6, 1, 12, tzinfo=UTC).timestamp()
 
