@@ -1,6 +1,8 @@
 """Checks signatures on the chain with ``Lens.isSignedBy``, which runs the same code as the other contracts.
 
-web3 and the HTTP client are imported on first use: a hub whose nodes all sign with keys never needs them.
+The HTTP client is imported on first use: a hub whose nodes all sign with keys never needs it. web3 is not
+used here, because importing it raises the recursion limit for a moment, which is unsafe in a process that is
+already parsing untrusted requests (see ``collegium.chain.safe_web3``).
 """
 
 from collections.abc import Sequence
@@ -8,12 +10,12 @@ from dataclasses import astuple
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from collegium.chain.values import parsing_response
 from contracts.protocol.deployment import Deployment
+from contracts.protocol.views import calldata
 from orchestrator.chain.rules import SignatureClaim
 
 if TYPE_CHECKING:
-    from collegium.chain.bindings import ContractReader
+    from collegium.chain.client import Rpc
 
 _TIMEOUT_S = 5.0
 """Short, because an API request is waiting for the result."""
@@ -30,13 +32,11 @@ class RpcContractSigners:
 
     def have_signed(self, claim: SignatureClaim) -> bool:
         """Return whether the contracts would accept the signature as the account's now."""
-        with parsing_response():
-            return self._reader.read(bool, "Lens", "isSignedBy", *astuple(claim), gas=_CALL_GAS)
+        data = calldata("Lens", "isSignedBy", *astuple(claim))
+        return int.from_bytes(self._rpc.call(self._deployment.lens, data, gas=hex(_CALL_GAS))) == 1
 
     @cached_property
-    def _reader(self) -> "ContractReader":
-        from collegium.chain.bindings import ContractReader
+    def _rpc(self) -> "Rpc":
         from collegium.chain.client import EndpointPool, Rpc
 
-        rpc = Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
-        return ContractReader(rpc, self._deployment.addresses)
+        return Rpc(EndpointPool(self._rpc_urls), self._deployment.chain_id, timeout_s=_TIMEOUT_S)
