@@ -172,6 +172,14 @@ check-deep: setup ## 10,000 fuzz runs, long invariant sequences, 2,000 x 200 cal
 	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/test_orchestrator_*.py tests/integration/tier_local/training/test_real_models.py
 	COLLEGIUM_DEEP=1 $(MAKE) test-faults
 
+.PHONY: docs
+docs: setup ## build the documentation site into var/site; broken links are errors
+	$(BIN)/mkdocs build --strict --quiet
+
+.PHONY: coverage
+coverage: setup ## run the Python tests with branch coverage (subprocesses are not measured); report in var/coverage
+	$(MAKE) test-python PYTEST_ARGS='--cov --cov-report=term --cov-report=html:var/coverage/html $(PYTEST_ARGS)'
+
 .PHONY: coverage-contracts
 coverage-contracts: setup ## branch and line coverage of the contracts
 	cd $(EVM) && $(FORGE) coverage --offline --no-match-coverage '^(test|script|node_modules)/' \

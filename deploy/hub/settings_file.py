@@ -22,7 +22,7 @@ _PAGE = """\
 
 `make tables` generates this page from `orchestrator/settings.py`.
 
-The hub has one settings file, `hub.toml`, which [`collegium hub init`](deploy.md) writes. Commands use the
+The hub has one settings file, `hub.toml`, which [`collegium hub init`](../how-to/deploy-hub.md) writes. Commands use the
 file given by `--config`, then by `COLLEGIUM_CONFIG`, and otherwise `/etc/collegium/hub.toml`.
 
 * Relative paths are resolved against the file's folder. Unknown settings are rejected.

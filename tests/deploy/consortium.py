@@ -117,7 +117,7 @@ class Consortium:
 @contextmanager
 def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterator[Consortium]:
     """Follow the page. ``settings`` go into hub.toml before the start, as by an editor."""
-    names, page = ["hub", "council", *more_machines], Page("deploy.md")
+    names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
         NetworkHosts.made("chain", *names) as hosts,
         machines(folder, hosts, names, ["chain"]) as made,

@@ -4,7 +4,7 @@ import re
 
 from tests.support.paths import REPOSITORY
 
-DOCS = REPOSITORY / "docs"
+DOCS = REPOSITORY / "docs/how-to"
 _STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 

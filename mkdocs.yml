@@ -1,0 +1,108 @@
+site_name: Collegium
+site_description: Federated LoRA fine-tuning across hospital networks, on NVFlare, Flower and an EVM chain
+site_dir: var/site
+
+theme:
+  name: material
+  font: false # no requests to third parties
+  features: [content.code.copy, navigation.indexes, navigation.tabs, navigation.top, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: teal
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: teal
+
+plugins:
+  - search
+  - include-markdown
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            docstring_style: google
+            heading_level: 3
+            members_order: source
+            separate_signature: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
+
+markdown_extensions:
+  - admonition
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+
+validation:
+  absolute_links: warn
+  anchors: warn
+  omitted_files: warn
+  unrecognized_links: warn
+
+not_in_nav: |
+  adr/0*.md
+
+nav:
+  - Home: index.md
+  - Tutorials:
+      - tutorials/demo.md
+      - tutorials/train.md
+  - How-to guides:
+      - Deploy:
+          - how-to/deploy-hub.md
+          - how-to/deploy-network.md
+          - how-to/containers.md
+          - how-to/chains.md
+      - Operate:
+          - how-to/operations.md
+          - how-to/authentication.md
+          - how-to/backup.md
+      - Govern:
+          - how-to/dashboard.md
+          - how-to/council.md
+          - how-to/enrolment.md
+          - how-to/groups.md
+          - how-to/withdrawal.md
+          - how-to/compliance-reports.md
+      - Train and verify:
+          - how-to/custom-trainer.md
+          - how-to/validators.md
+  - Reference:
+      - reference/glossary.md
+      - Interfaces:
+          - reference/cli.md
+          - reference/python-api.md
+          - reference/rest-api.md
+          - reference/roles.md
+          - reference/limits.md
+      - Configuration:
+          - reference/task-spec.md
+          - reference/adapters.md
+          - reference/hospital-policy.md
+          - reference/hub-settings.md
+          - reference/network-settings.md
+      - reference/protocol.md
+      - reference/nvflare-messages.md
+      - reference/compatibility.md
+      - reference/benchmarks.md
+      - changelog.md
+  - Explanation:
+      - explanation/architecture.md
+      - explanation/inner-tier.md
+      - security.md
+      - explanation/threat-model.md
+      - explanation/node-trust.md
+      - explanation/sandboxing.md
+      - explanation/durability.md
+      - explanation/audit-log.md
+      - adr/README.md
+  - Contributing:
+      - contributing/index.md
+      - contributing/walkthrough.md
+      - contributing/common-changes.md
+      - contributing/upgrading-nvflare.md
+      - contributing/upgrading-flower.md
