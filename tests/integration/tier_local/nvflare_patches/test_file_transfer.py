@@ -13,6 +13,7 @@ import pytest
 from nvflare.apis.signal import Signal
 from nvflare.app_common.decomposers.numpy_decomposers import NumpyArrayDecomposer
 from nvflare.fuel.f3.cellnet.cell import Cell
+from nvflare.fuel.f3.cellnet.core_cell import CoreCell
 from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
@@ -50,6 +51,8 @@ def cells() -> Iterator[Cells]:
         for name in ("server", "site-1"):
             cell = Cell(fqcn=name, root_url=url, secure=False, credentials={})
             cell.start()
+            # NVFlare never unregisters a cell, and would deliver later tests' messages for "server" to it.
+            to_stop.callback(CoreCell.ALL_CELLS.pop, name)
             to_stop.callback(cell.stop)
             made.append(cell)
         yield Cells(*made)

@@ -12,7 +12,7 @@ from tier_local.training.records import messages_by_line
 WORK = """
 import sys
 from pathlib import Path
-from tests.integration import one_hospital
+from tests.support import one_hospital
 
 make_site = one_hospital.make_site
 

@@ -71,8 +71,8 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
         prepare_kit(HospitalSettings.read(file), file)
 
     assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
-    answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["answer"]
-    Path(answer).rename(asked["answer"])
+    answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["signed_file"]
+    Path(answer).rename(asked["signed_file"])
     with pytest.raises(InvalidInputError, match="not issued"):
         prepare_kit(HospitalSettings.read(file), file)
     hospital = HospitalSettings.read(
@@ -87,8 +87,8 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     old_key = kit.key_file.read_bytes()
     again = data_of(command(hospital_cli.app, "renew", "--config", file))
     assert prepare_kit(hospital, file).key_file.read_bytes() == old_key
-    answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["answer"]
-    Path(answer).rename(again["answer"])
+    answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["signed_file"]
+    Path(answer).rename(again["signed_file"])
     assert prepare_kit(hospital, file).key_file.read_bytes() != old_key
     assert kit.certificate().matches(kit.key_file)
 

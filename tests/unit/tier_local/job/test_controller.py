@@ -125,7 +125,7 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     monkeypatch.setattr(controller, "_collect_replies", lambda *_: {"one": ANSWER, "two": REFUSAL})
     monkeypatch.setattr("tier_local.job.controller._load_adapter", lambda *_: {})
     monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: figures)
-    outcome = controller._ask_and_fold(job, tmp_path, tmp_path)
+    outcome = controller._run_round(job, tmp_path, tmp_path)
     assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("one",), 0, 0)
     assert outcome.losses_nats == {"first": None, "last": None}
 
