@@ -57,7 +57,7 @@ def list_actions(
     """List governance actions, newest first."""
     listing = Listing(f"{status or 'all'} actions", (int,))
     with services.database.read() as unit:
-        return listing.response(
+        return listing.to_response(
             load_actions(unit, services.clock, paging.after(listing), paging.limit, status)
         )
 

@@ -55,7 +55,7 @@ def list_egress(
     with services.database.read() as unit:
         require_node(unit, node)
         found = load_egress(unit, node)
-    return listing.response(
+    return listing.to_response(
         Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.site,))
     )
 
@@ -104,4 +104,4 @@ def list_policies(
     """List all versions of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))
     page = services[PolicyService].policies(caller, node, paging.after(listing), paging.limit)
-    return listing.response(page.map(PolicyResponse.model_validate))
+    return listing.to_response(page.map(PolicyResponse.model_validate))
