@@ -212,6 +212,7 @@ pictures: setup ## a picture of every page of the dashboard, into docs/pictures;
 .PHONY: tables
 tables: setup ## write the pages that are made from the code
 	$(BIN)/python -m tier_local.nvflare_patches.message_rules > docs/reference/nvflare-messages.md
+	$(BIN)/python -m collegium.cli.reference > docs/reference/cli.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
 	$(BIN)/python -m deploy.network.reference > docs/reference/network-settings.md
 
