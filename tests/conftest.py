@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 if TYPE_CHECKING:
-    from tests.support.dashboard_story import Story
+    from tests.support.dashboard_scenario import Story
     from tests.support.databases import Databases
     from tests.support.postgresql import PostgresqlServer
     from tests.support.postgresql_pool import DatabasePool
@@ -163,7 +163,7 @@ def namespaces() -> None:
 @pytest.fixture
 def story(tmp_path: Path) -> Iterator["Story"]:
     """What a dashboard shows, told step by step."""
-    from tests.support.dashboard_story import Story
+    from tests.support.dashboard_scenario import Story
 
     story = Story(tmp_path)
     yield story

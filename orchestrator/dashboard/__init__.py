@@ -3,7 +3,7 @@
 ``pages/`` has the routes, ``templates/`` the pages, ``texts/`` all that users read. ``docs/how-to/dashboard.md``.
 """
 
-from orchestrator.dashboard import live, provider_sign_in, sign_in, static_files
+from orchestrator.dashboard import live, sign_in, single_sign_on, static_files
 from orchestrator.dashboard.pages import (
     audit,
     council,
@@ -19,4 +19,4 @@ from orchestrator.dashboard.pages import (
 
 # Drafting before tasks: /tasks/new is no task's number.
 _PAGES = (overview, networks, drafting, tasks, rounds, models, withdrawals, council, audit, settings)
-ROUTERS = tuple(each.router for each in (static_files, sign_in, provider_sign_in, live, *_PAGES))
+ROUTERS = tuple(each.router for each in (static_files, sign_in, single_sign_on, live, *_PAGES))

@@ -10,8 +10,8 @@ from fastapi import APIRouter
 from fastapi.responses import Response
 from starlette.concurrency import run_in_threadpool
 
+from orchestrator.dashboard.context import Visitor
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.visit import Visitor
 from orchestrator.events.feed import Batch, EventFeed
 from orchestrator.web.closing_stream import ClosingStream
 

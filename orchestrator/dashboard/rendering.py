@@ -10,7 +10,7 @@ from starlette.requests import Request
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout
 from orchestrator.dashboard.assets import asset_url
-from orchestrator.dashboard.words import Language, Words, language_of, words_in
+from orchestrator.dashboard.translator import Language, Words, language_of, words_in
 
 
 def words_for(request: Request) -> Words:

@@ -23,8 +23,8 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
 from orchestrator.web.services import Services
 from tests.bench._rows import Row
+from tests.support.dashboard_scenario import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
 from tests.support.dashboard_showcase import PAGES, Shown, declare, tell
-from tests.support.dashboard_story import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
 from tests.support.databases import statements
 
 NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000

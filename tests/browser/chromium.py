@@ -15,7 +15,7 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from deploy.demo.ports import free_ports
 from orchestrator.dashboard.assets import MODULES_FOLDER
 from tests.support import dashboard_showcase
-from tests.support.dashboard_story import BIRS, Story, app_over, session_of
+from tests.support.dashboard_scenario import BIRS, Story, app_over, session_of
 from tests.support.orchestrator_server import serving
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")

@@ -10,7 +10,7 @@ from sqlalchemy import delete
 from deploy.demo.ports import free_ports
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
-from tests.support.dashboard_story import AARE, BIRS, CASSARATE, Story, app_over, session_of
+from tests.support.dashboard_scenario import AARE, BIRS, CASSARATE, Story, app_over, session_of
 
 
 @dataclass

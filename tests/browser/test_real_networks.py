@@ -21,8 +21,8 @@ from deploy.demo.hospitals import approve_at_all_hospitals
 from deploy.demo.layout import Layout
 from deploy.demo.profile import NETWORK_NAMES
 from deploy.demo.system import orchestrator_environment
+from tests.browser.actions import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.browser.chromium import Tabs, violations
-from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub
 
 ROUND_MS = 900_000

@@ -6,8 +6,8 @@ from playwright.sync_api import expect
 
 from deploy.demo.ports import free_ports
 from orchestrator.options import AppOptions
+from tests.browser.actions import press, says
 from tests.browser.chromium import Tabs, served, violations
-from tests.browser.hands import press, says
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
 

@@ -5,10 +5,10 @@ from pathlib import Path
 from playwright.sync_api import Page
 
 from deploy.demo.ports import free_ports
+from tests.browser.actions import follow, press, says
 from tests.browser.chromium import Tabs, served
-from tests.browser.hands import follow, press, says
 from tests.oidc.provider import ROLES, provider_at, running_provider
-from tests.support.dashboard_story import Story, app_over
+from tests.support.dashboard_scenario import Story, app_over
 
 
 def sign_in(page: Page, name: str) -> None:

@@ -28,7 +28,7 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
-from tests.support.dashboard_story import (
+from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
     CASSARATE,

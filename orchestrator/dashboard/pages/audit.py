@@ -13,9 +13,9 @@ from orchestrator.audit.export import MEDIA_TYPE
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
+from orchestrator.dashboard.context import Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import words_for
-from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.web.bodies import NoNullBytes

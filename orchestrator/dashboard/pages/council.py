@@ -7,8 +7,8 @@ from fastapi.responses import Response
 
 from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.common.errors import UnprocessableError
+from orchestrator.dashboard.context import Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.reports.overview.alerts import waiting_actions

@@ -10,9 +10,9 @@ from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.common.errors import UnprocessableError
+from orchestrator.dashboard.context import Visit, Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
-from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.governance.drafts.rules import InvalidDraftError, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository

@@ -7,9 +7,9 @@ from fastapi.responses import Response
 
 from contracts.digests import Digest
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.dashboard.context import Visitor
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
-from orchestrator.dashboard.visit import Visitor
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath

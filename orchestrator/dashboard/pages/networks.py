@@ -11,9 +11,9 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
+from orchestrator.dashboard.context import Visit, Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
-from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService

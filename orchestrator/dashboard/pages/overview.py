@@ -11,9 +11,9 @@ from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import UnavailableError
 from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
+from orchestrator.dashboard.context import Visitor
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import accuracies
-from orchestrator.dashboard.visit import Visitor
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.overview.alerts import build_overview
 from orchestrator.rounds.responses import build_fault_response

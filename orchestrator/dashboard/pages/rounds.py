@@ -9,10 +9,10 @@ from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.common.errors import NotFoundError
+from orchestrator.dashboard.context import Visit, Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
 from orchestrator.dashboard.pages.tasks import about
-from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models

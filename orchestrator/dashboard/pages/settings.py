@@ -10,9 +10,9 @@ from sqlalchemy import func, select
 
 from contracts.api.identity import TokenSecretResponse, UserResponse
 from contracts.api.nodes import NodeResponse
+from orchestrator.dashboard.context import Visit, Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.sign_in import passkeys_of
-from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.identity.tables import UserRecord
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService

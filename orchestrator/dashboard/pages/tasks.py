@@ -17,9 +17,9 @@ from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pagination import NEWEST
+from orchestrator.dashboard.context import Visit, Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import action_page
-from orchestrator.dashboard.visit import Visit, Visitor, form_at
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals

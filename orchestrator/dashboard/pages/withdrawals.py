@@ -5,8 +5,8 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from fastapi.responses import Response
 
+from orchestrator.dashboard.context import Visitor, form_at
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.visit import Visitor, form_at
 from orchestrator.governance.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
 from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal
 

@@ -1,5 +1,5 @@
 ### All that the dashboard says, in English. The syntax is that of Project Fluent.
-### A text whose id begins with lead- opens a page; tests/integration/orchestrator/dashboard/test_leads.py shows each.
+### A text whose id begins with lead- opens a page; tests/integration/orchestrator/dashboard/test_page_summaries.py shows each.
 
 ## base.html
 

@@ -22,7 +22,7 @@ from contracts.protocol.terms import DAY_S
 from orchestrator import dashboard
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets, live
-from orchestrator.dashboard.words import LANGUAGES, TEXTS_FOLDER, language_of, words_in
+from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, language_of, words_in
 from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.sessions import SessionService
@@ -34,8 +34,7 @@ from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 from tests.browser import pictures
-from tests.support.dashboard_showcase import PAGES, operator_of, task_template, tell
-from tests.support.dashboard_story import (
+from tests.support.dashboard_scenario import (
     AARE,
     BIRS,
     CASSARATE,
@@ -49,6 +48,7 @@ from tests.support.dashboard_story import (
     digest,
     words,
 )
+from tests.support.dashboard_showcase import PAGES, operator_of, task_template, tell
 from tests.support.databases import statements
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, task_spec
 from tests.support.postgresql_pool import DatabasePool

@@ -20,7 +20,7 @@ from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE
 from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from tests.support.dashboard_story import Story, app_over
+from tests.support.dashboard_scenario import Story, app_over
 from tests.support.orchestrator_double_rig import confirm_link
 
 ORIGIN = "http://hub.test"

@@ -24,7 +24,7 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import OrchestratorError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import COOKIE
-from orchestrator.dashboard.provider_sign_in import ATTEMPT_COOKIE
+from orchestrator.dashboard.single_sign_on import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity, RoleGrant, RoleMap

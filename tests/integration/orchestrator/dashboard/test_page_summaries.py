@@ -25,7 +25,7 @@ from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
-from orchestrator.dashboard.words import TEXTS_FOLDER
+from orchestrator.dashboard.translator import TEXTS_FOLDER
 from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
@@ -40,8 +40,7 @@ from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey
 from orchestrator.webhooks.tables import Delivery
 from tests.integration.orchestrator.test_storage_quotas import ReceiversDouble
-from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, task_template
-from tests.support.dashboard_story import (
+from tests.support.dashboard_scenario import (
     AARE,
     APPEAL_S,
     BIRS,
@@ -61,6 +60,7 @@ from tests.support.dashboard_story import (
     digest,
     words,
 )
+from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, task_template
 from tests.support.orchestrator_double_rig import confirm_link
 
 ELSEWHERE = dict.fromkeys(("lead-to-provider", "lead-signed-in"), "test_orchestrator_single_sign_on.py")

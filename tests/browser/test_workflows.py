@@ -27,8 +27,8 @@ from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
 from orchestrator.identity.users import UserService
+from tests.browser.actions import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.browser.chromium import Tabs, served, violations
-from tests.browser.hands import fill, follow, go_on, hand_in_signed, press, saved, says
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub
 from tests.chain.world import (
