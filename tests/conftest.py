@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 if TYPE_CHECKING:
-    from tests.support.dashboard_scenario import Story
+    from tests.support.dashboard_scenario import Scenario
     from tests.support.databases import Databases
     from tests.support.postgresql import PostgresqlServer
     from tests.support.postgresql_pool import DatabasePool
@@ -161,10 +161,10 @@ def namespaces() -> None:
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Iterator["Story"]:
+def story(tmp_path: Path) -> Iterator["Scenario"]:
     """What a dashboard shows, told step by step."""
-    from tests.support.dashboard_scenario import Story
+    from tests.support.dashboard_scenario import Scenario
 
-    story = Story(tmp_path)
+    story = Scenario(tmp_path)
     yield story
     story.database.close()

@@ -37,7 +37,7 @@ Route = TypeVar("Route", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True)
-class Visit:
+class PageContext:
     """In templates it is ``visit``."""
 
     request: Request
@@ -103,20 +103,20 @@ class Visit:
         return self.take("ask", do, question=question, back=back, values=values)
 
 
-async def _visit(request: Request, services: ServicesOfApp) -> Visit:
+async def _visit(request: Request, services: ServicesOfApp) -> PageContext:
     session: Principal | None = request.state.session
     if session is None:
         raise UnauthenticatedError("sign in first")
     identify(session.name, session.role, session.account)
     request.state.about = {"node": session.node}
     permissions.require(session, get_operation_id(request.scope))
-    return Visit(request, services, session)
+    return PageContext(request, services, session)
 
 
-Visitor = Annotated[Visit, Depends(_visit)]
+PageContextDep = Annotated[PageContext, Depends(_visit)]
 """Raises Unauthenticated, NotAllowedError."""
 
 
-def form_at(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:
+def form_route(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:
     """The route of a form, which shows it and takes it."""
     return router.api_route(path, methods=["GET", "POST"], name=operation)

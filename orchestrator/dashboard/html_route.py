@@ -40,8 +40,8 @@ from orchestrator.web.body_limits import read_body
 from orchestrator.web.queueing import run_in_slot
 from orchestrator.web.services import Services, get_services
 
-COOKIE = "collegium_session"
-BACK_COOKIE = "collegium_back"
+SESSION_COOKIE = "collegium_session"
+RETURN_COOKIE = "collegium_back"
 MAX_FORM_BYTES = 1 << 16
 MAX_SIGN_IN_BYTES = 1 << 13
 _MAX_FIELDS = 400
@@ -133,7 +133,7 @@ async def _form(request: Request) -> QueryParams:
 
 
 async def _session(request: Request, services: Services) -> Principal | None:
-    secret = request.cookies.get(COOKIE)
+    secret = request.cookies.get(SESSION_COOKIE)
     if not secret:
         return None
     look = partial(run_in_threadpool, services[SessionService].authenticate, secret)
@@ -152,9 +152,9 @@ def _require_own_origin(request: Request) -> None:
         raise NotAllowedError("this form was not sent from the dashboard's own pages")
 
 
-def way_back(request: Request) -> str:
+def get_return_path(request: Request) -> str:
     """The page that somebody wanted before they were sent to sign in."""
-    wanted = request.cookies.get(BACK_COOKIE, "")
+    wanted = request.cookies.get(RETURN_COOKIE, "")
     return wanted if _OWN_ADDRESS.fullmatch(wanted) else "/"
 
 
@@ -176,5 +176,5 @@ def _to_sign_in(request: Request) -> Response:
     response = RedirectResponse("/login", 303)
     wanted = request.url.path + (f"?{request.url.query}" if request.url.query else "")
     if _OWN_ADDRESS.fullmatch(wanted):
-        response.set_cookie(BACK_COOKIE, wanted, max_age=600, path="/login", httponly=True, samesite="lax")
+        response.set_cookie(RETURN_COOKIE, wanted, max_age=600, path="/login", httponly=True, samesite="lax")
     return response

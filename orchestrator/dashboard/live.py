@@ -10,7 +10,7 @@ from fastapi import APIRouter
 from fastapi.responses import Response
 from starlette.concurrency import run_in_threadpool
 
-from orchestrator.dashboard.context import Visitor
+from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.events.feed import Batch, EventFeed
 from orchestrator.web.closing_stream import ClosingStream
@@ -19,14 +19,14 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 
 @router.get("/stream", name="follow_events")
-async def follow(visit: Visitor) -> Response:
+async def follow(visit: PageContextDep) -> Response:
     """Server-sent events, from now on."""
     feed = visit.services[EventFeed]
     batches = feed.follow(await run_in_threadpool(feed.last_event_id), visit.session)
-    return ClosingStream(changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
+    return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
 
 
-async def changes(batches: AsyncGenerator[Batch]) -> AsyncGenerator[str]:
+async def stream_changes(batches: AsyncGenerator[Batch]) -> AsyncGenerator[str]:
     """A line for each batch, until the session ends or the reader goes away."""
     async with aclosing(batches):
         await anext(batches)

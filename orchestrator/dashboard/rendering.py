@@ -10,17 +10,17 @@ from starlette.requests import Request
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout
 from orchestrator.dashboard.assets import asset_url
-from orchestrator.dashboard.translator import Language, Words, language_of, words_in
+from orchestrator.dashboard.translator import Language, Translator, get_translator, negotiate_language
 
 
-def words_for(request: Request) -> Words:
+def get_request_translator(request: Request) -> Translator:
     """In the language that the browser asks for."""
-    return words_in(language_of(request.headers.get("accept-language", "")))
+    return get_translator(negotiate_language(request.headers.get("accept-language", "")))
 
 
 def render(request: Request, template: str, status: int = 200, /, **values: object) -> HTMLResponse:
-    """A page. In templates ``t`` is the reader's ``Words``."""
-    environment = _environment(words_for(request).language)
+    """A page. In templates ``t`` is the reader's ``Translator``."""
+    environment = _environment(get_request_translator(request).language)
     html = environment.get_template(f"{template}.html").render(values, request=request)
     return HTMLResponse(html, status, {"Vary": "Accept-Language"})
 
@@ -36,7 +36,7 @@ def _environment(language: Language) -> Environment:
         auto_reload=False,
     )
     environment.globals.update(
-        t=words_in(language),
+        t=get_translator(language),
         asset=asset_url,
         payout=compute_payout,
         BROKEN_SCORE=BROKEN_SCORE,

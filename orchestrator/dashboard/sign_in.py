@@ -8,7 +8,13 @@ from fastapi.responses import JSONResponse, RedirectResponse, Response
 
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.common.errors import NotAllowedError, OrchestratorError, UnauthenticatedError
-from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE, HtmlRoute, Problem, way_back
+from orchestrator.dashboard.html_route import (
+    RETURN_COOKIE,
+    SESSION_COOKIE,
+    HtmlRoute,
+    Problem,
+    get_return_path,
+)
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.identity.users import UserService
@@ -33,11 +39,11 @@ def show_sign_in(
     This changes nothing, because mail scanners and other sites can make a browser open any address.
     """
     if not ticket:
-        return sign_in_page(request, None)
+        return render_sign_in_page(request, None)
     try:
         holder = services[SessionService].inspect_ticket(ticket)
     except UnauthenticatedError as error:
-        return sign_in_page(request, error)
+        return render_sign_in_page(request, error)
     with services.database.read() as unit:
         network = unit[NameRepository].names().get(holder.node or "")
     name = holder.name if holder.user is None else services[UserService].get(holder.user).name
@@ -50,11 +56,13 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
     try:
         secret = services[SessionService].redeem_ticket(request.state.form.get("ticket", ""))
     except UnauthenticatedError as error:
-        return sign_in_page(request, error)
+        return render_sign_in_page(request, error)
     holder = services[SessionService].authenticate(secret)
     # Who comes by a user's link has no passkey yet, or has lost it.
-    is_for_passkey = holder is not None and holder.user is not None and passkeys_of(services).is_possible
-    page = "/account" if is_for_passkey else way_back(request)
+    is_for_passkey = (
+        holder is not None and holder.user is not None and get_passkey_service(services).is_possible
+    )
+    page = "/account" if is_for_passkey else get_return_path(request)
     return _with_cookie(RedirectResponse(page, 303), request, secret)
 
 
@@ -64,48 +72,48 @@ def sign_in(request: Request, services: ServicesOfApp) -> Response:
     try:
         secret = services[SessionService].open(_holder(services, request.state.form.get("token", "").strip()))
     except (UnauthenticatedError, NotAllowedError) as error:
-        return sign_in_page(request, error)
-    return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
+        return render_sign_in_page(request, error)
+    return _with_cookie(RedirectResponse(get_return_path(request), 303), request, secret)
 
 
 @router.get("/login/passkey")
 def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
     """What the browser is to sign."""
-    return JSONResponse(passkeys_of(services).begin_signing_in())
+    return JSONResponse(get_passkey_service(services).begin_signing_in())
 
 
 @router.post("/login/passkey")
 def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
     """A session for whoever has signed it."""
     try:
-        holder = passkeys_of(services).authenticate(request.state.form.get("answer", ""))
+        holder = get_passkey_service(services).authenticate(request.state.form.get("answer", ""))
         secret = services[SessionService].open(holder)
     except (UnauthenticatedError, NotAllowedError) as error:
-        return sign_in_page(request, error)
-    return _with_cookie(RedirectResponse(way_back(request), 303), request, secret)
+        return render_sign_in_page(request, error)
+    return _with_cookie(RedirectResponse(get_return_path(request), 303), request, secret)
 
 
 @router.post("/logout")
 def sign_out(request: Request, services: ServicesOfApp) -> Response:
     """End the session."""
-    holder, secret = request.state.session, request.cookies.get(COOKIE)
+    holder, secret = request.state.session, request.cookies.get(SESSION_COOKIE)
     if holder is not None and secret is not None:
         identify(holder.name, holder.role, holder.account)
         services[SessionService].close(secret)
     response = RedirectResponse("/login", 303)
-    response.delete_cookie(COOKIE)
+    response.delete_cookie(SESSION_COOKIE)
     return response
 
 
 @lru_cache(maxsize=1)
-def passkeys_of(services: Services) -> "PasskeyService":
+def get_passkey_service(services: Services) -> "PasskeyService":
     """Made at first use: its library would be a tenth of every start."""
     from orchestrator.identity.passkeys import PasskeyService
 
     return PasskeyService(services.database, services.clock, services[AppOptions].public_url)
 
 
-def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
+def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
     """The page with all ways in, and what went wrong with the last one."""
     services = get_services(request)
     if error is not None:
@@ -116,13 +124,13 @@ def sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
         200 if error is None else 401,
         problem=None if error is None else Problem.of(error),
         has_provider=services[AppOptions].identity_provider is not None,
-        has_passkeys=passkeys_of(services).is_possible,
+        has_passkeys=get_passkey_service(services).is_possible,
     )
 
 
-def signed_in(request: Request, secret: str) -> Response:
+def render_signed_in_page(request: Request, secret: str) -> Response:
     """A page that leads on. A redirect that began on another site would come without the strict cookie."""
-    onward = render(request, "sign_in/onward", url=way_back(request), lead="signed-in")
+    onward = render(request, "sign_in/onward", url=get_return_path(request), lead="signed-in")
     return _with_cookie(onward, request, secret)
 
 
@@ -137,7 +145,9 @@ def _holder(services: Services, token: str) -> Principal:
 
 def _with_cookie(response: Response, request: Request, secret: str) -> Response:
     is_secure = get_services(request)[AppOptions].is_https or request.url.scheme == "https"
-    response.set_cookie(COOKIE, secret, max_age=SESSION_S, httponly=True, samesite="strict", secure=is_secure)
-    if BACK_COOKIE in request.cookies:
-        response.delete_cookie(BACK_COOKIE, path="/login")
+    response.set_cookie(
+        SESSION_COOKIE, secret, max_age=SESSION_S, httponly=True, samesite="strict", secure=is_secure
+    )
+    if RETURN_COOKIE in request.cookies:
+        response.delete_cookie(RETURN_COOKIE, path="/login")
     return response

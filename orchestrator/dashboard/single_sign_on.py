@@ -10,7 +10,7 @@ from fastapi.responses import Response
 from orchestrator.common.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
-from orchestrator.dashboard.sign_in import sign_in_page, signed_in
+from orchestrator.dashboard.sign_in import render_sign_in_page, render_signed_in_page
 from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcAttempt
 from orchestrator.identity.users import UserService
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
 
 ATTEMPT_COOKIE = "collegium_sign_in"
-ATTEMPT_S = 600
+ATTEMPT_TTL_S = 600
 _PATH = "/login/sso"
 
 
@@ -44,14 +44,14 @@ def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
     try:
         url = provider.begin(OidcAttempt.from_secret(secret), _redirect_url(services))
     except UnavailableError as error:
-        return sign_in_page(request, error)
+        return render_sign_in_page(request, error)
     # A page, not a redirect: the policy on forms would also be applied to where a redirect leads.
     response = render(request, "sign_in/onward", url=url, lead="to-provider")
     # Lax, because the browser comes back from another site; it is worth nothing without the provider's code.
     response.set_cookie(
         ATTEMPT_COOKIE,
         secret,
-        max_age=ATTEMPT_S,
+        max_age=ATTEMPT_TTL_S,
         path=_PATH,
         httponly=True,
         samesite="lax",
@@ -73,9 +73,9 @@ def finish_single_sign_on(
     try:
         user = _person(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
         identify(user.name, user.role)
-        response = signed_in(request, services[SessionService].open(user))
+        response = render_signed_in_page(request, services[SessionService].open(user))
     except (UnauthenticatedError, NotAllowedError, UnavailableError) as error:
-        response = sign_in_page(request, error)
+        response = render_sign_in_page(request, error)
     response.delete_cookie(ATTEMPT_COOKIE, path=_PATH)
     return response
 

@@ -18,7 +18,7 @@ from contracts.protocol.settlement import UNITS_PER_POINT
 Language = Literal["en", "de"]
 LANGUAGES: tuple[Language, ...] = ("en", "de")
 TEXTS_FOLDER = Path(__file__).with_name("texts")
-TOKEN = 10**18
+UNITS_PER_TOKEN = 10**18
 """Base units in one token: the pages take it to have 18 decimals."""
 # It refuses a value of more than 2,500 characters, against texts that strangers write. These are ours.
 resolver.MAX_PART_LENGTH = 1 << 20
@@ -28,7 +28,7 @@ _SEPARATORS = {"en": {}, "de": str.maketrans(",.", ".,")}
 _WISH = re.compile(r"\s*([a-z]{2})(?:-\w+)*\s*(?:;\s*q=([01](?:\.\d{0,3})?))?\s*")
 
 
-def language_of(accept_language: str) -> Language:
+def negotiate_language(accept_language: str) -> Language:
     """The one of ours that a browser likes best (RFC 9110, 12.5.4); English if it names none."""
     wishes = filter(None, map(_WISH.fullmatch, accept_language[:500].lower().split(",")))
     liked = [(float(wish[2] or 1), each) for wish in wishes for each in LANGUAGES if each == wish[1]]
@@ -36,7 +36,7 @@ def language_of(accept_language: str) -> Language:
     return best if weight else LANGUAGES[0]
 
 
-class Words:
+class Translator:
     """One language. ``words("id", name=…)`` is a text; it raises LookupError where id or value is missing."""
 
     def __init__(self, language: Language) -> None:
@@ -81,7 +81,7 @@ class Words:
 
     def money(self, amount: int) -> str:
         """Base units as tokens, rounded down to two decimals: ``1,250.00``."""
-        whole, hundredths = divmod(amount * 100 // TOKEN, 100)
+        whole, hundredths = divmod(amount * 100 // UNITS_PER_TOKEN, 100)
         return f"{whole:,}.{hundredths:02d}".translate(_SEPARATORS[self.language])
 
     def percent(self, share: float) -> str:
@@ -125,6 +125,6 @@ class Words:
 
 
 @cache
-def words_in(language: Language) -> Words:
+def get_translator(language: Language) -> Translator:
     """Read at first use."""
-    return Words(language)
+    return Translator(language)

@@ -23,8 +23,16 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
 from orchestrator.web.services import Services
 from tests.bench._rows import Row
-from tests.support.dashboard_scenario import BIRS, NAMES, TASK, Story, app_over, browser_of, digest
-from tests.support.dashboard_showcase import PAGES, Shown, declare, tell
+from tests.support.dashboard_scenario import (
+    BIRS,
+    NAMES,
+    TASK,
+    Scenario,
+    create_test_app,
+    digest,
+    signed_in_client,
+)
+from tests.support.dashboard_showcase import PAGES, ShowcasePage, populate_showcase, report_status
 from tests.support.databases import statements
 
 NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000
@@ -32,24 +40,26 @@ PROPOSERS, VOTERS = 4, 8
 REQUESTS = 9
 MAX_STATEMENTS, MAX_MS = 15, 100
 AT_SCALE = (
-    Shown("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
-    Shown("newest round", f"/tasks/1/rounds/{ROUNDS}"),
-    Shown("a word that no row has", "/audit?text=nowhere", "auditor"),
-    Shown("a day that no row has", "/audit?until=2001-01-01", "auditor"),
+    ShowcasePage("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
+    ShowcasePage("newest round", f"/tasks/1/rounds/{ROUNDS}"),
+    ShowcasePage("a word that no row has", "/audit?text=nowhere", "auditor"),
+    ShowcasePage("a day that no row has", "/audit?until=2001-01-01", "auditor"),
 )
 
 
 def run() -> list[Row]:
     """The rows of ``pages``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
-        story = Story(Path(folder))
-        app = app_over(story)
-        action = tell(story, app)
+        story = Scenario(Path(folder))
+        app = create_test_app(story)
+        action = populate_showcase(story, app)
         _grow(story, app.state.services)
         counts, times_ms = {}, {}
         for shown in (*PAGES, *AT_SCALE):
             path = shown.path.format(action=action)
-            with browser_of(story, app, shown.role, BIRS if shown.role == "operator" else None) as browser:
+            with signed_in_client(
+                story, app, shown.role, BIRS if shown.role == "operator" else None
+            ) as browser:
                 with statements(story.database) as sent:
                     browser.get(path).raise_for_status()
                 counts[shown.name] = sum(each.text != "BEGIN" for each in sent)
@@ -77,13 +87,13 @@ def _time_ms(browser: TestClient, path: str) -> float:
     return 1000 * (time.perf_counter() - began_s)
 
 
-def _grow(story: Story, services: Services) -> None:
+def _grow(story: Scenario, services: Services) -> None:
     more = [derive_address(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
     story.happen(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
     story.happen(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
     nodes = [*NAMES, *more]
     for node in more:
-        declare(services, node)
+        report_status(services, node)
     with story.database.write() as unit:
         for place, node in enumerate(more):
             unit[NameRepository].set_name(node, f"Network {place}")

@@ -22,11 +22,11 @@ def follow(page: Page, *links: str) -> None:
             page.get_by_role("link", name=link, exact=True).first.press("Enter")
 
 
-def says(page: Page, text: str) -> None:
+def expect_text(page: Page, text: str) -> None:
     expect(page.get_by_role("main")).to_contain_text(text)
 
 
-def saved(page: Page, link: str | re.Pattern[str], folder: Path) -> Path:
+def download_file(page: Page, link: str | re.Pattern[str], folder: Path) -> Path:
     with page.expect_download() as download:
         page.get_by_role("link", name=link).press("Enter")
     download.value.save_as(file := folder / download.value.suggested_filename)
@@ -38,16 +38,16 @@ def fill(page: Page, **fields: str) -> None:
         page.locator(f"#{name}").fill(text)
 
 
-def go_on(page: Page, step: str) -> None:
+def next_step(page: Page, step: str) -> None:
     """To this step of a task's draft."""
     press(page, "Next")
     expect(page.locator("[aria-current=step]")).to_contain_text(step)
     assert violations(page) == []
 
 
-def hand_in_signed(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
+def sign_and_submit(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
     """The order on this page goes to members of the council as a file, and comes back."""
-    file = saved(page, "Save the file", folder)
+    file = download_file(page, "Save the file", folder)
     for key_file in key_files:
         options = ("--key-file", str(key_file), "--deployment", str(deployment), "--yes")
         done = CliRunner().invoke(collegium, ["council", "sign", str(file), *options])

@@ -15,14 +15,14 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from deploy.demo.ports import free_ports
 from orchestrator.dashboard.assets import MODULES_FOLDER
 from tests.support import dashboard_showcase
-from tests.support.dashboard_scenario import BIRS, Story, app_over, session_of
+from tests.support.dashboard_scenario import BIRS, Scenario, create_test_app, open_session
 from tests.support.orchestrator_server import serving
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 WIDE, NARROW = {"width": 1440, "height": 900}, {"width": 390, "height": 844}
-PATIENCE_MS = 60_000
+TIMEOUT_MS = 60_000
 """Busy machines are slow; a page that never changes still fails."""
-expect.set_options(timeout=PATIENCE_MS)
+expect.set_options(timeout=TIMEOUT_MS)
 
 
 @contextmanager
@@ -54,7 +54,7 @@ class Tabs:
         """An empty page whose paths are those of the hub at ``url``."""
         usual = {"viewport": WIDE, "locale": "en-GB", "timezone_id": "UTC", "color_scheme": "light"}
         context = self.browser.new_context(base_url=url, **usual | options)
-        context.set_default_timeout(PATIENCE_MS)
+        context.set_default_timeout(TIMEOUT_MS)
         if cookie is not None:
             context.add_cookies([{"name": "collegium_session", "value": cookie, "url": url}])
         page = context.new_page()
@@ -78,7 +78,7 @@ class Showcase:
     action: str
     cookies: dict[str, str]
 
-    def show(self, page: Page, shown: dashboard_showcase.Shown) -> None:
+    def show(self, page: Page, shown: dashboard_showcase.ShowcasePage) -> None:
         """Go to a page as who looks at it."""
         page.context.add_cookies(
             [{"name": "collegium_session", "value": self.cookies[shown.role], "url": self.url}]
@@ -91,13 +91,13 @@ class Showcase:
 @contextmanager
 def showcase(folder: Path) -> Iterator[Showcase]:
     """On a port of its own."""
-    story, (port,) = Story(folder), free_ports(1)
-    app = app_over(story, public_url=f"http://localhost:{port}")
-    action = dashboard_showcase.tell(story, app)
-    cookies = {"admin": session_of(story, "admin"), "auditor": session_of(story, "auditor")}
+    story, (port,) = Scenario(folder), free_ports(1)
+    app = create_test_app(story, public_url=f"http://localhost:{port}")
+    action = dashboard_showcase.populate_showcase(story, app)
+    cookies = {"admin": open_session(story, "admin"), "auditor": open_session(story, "auditor")}
     with served(app, port):
         yield Showcase(
-            f"http://localhost:{port}", action, cookies | {"operator": session_of(story, "operator", BIRS)}
+            f"http://localhost:{port}", action, cookies | {"operator": open_session(story, "operator", BIRS)}
         )
     story.database.close()
 

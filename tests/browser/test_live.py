@@ -10,7 +10,7 @@ from sqlalchemy import delete
 from deploy.demo.ports import free_ports
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
-from tests.support.dashboard_scenario import AARE, BIRS, CASSARATE, Story, app_over, session_of
+from tests.support.dashboard_scenario import AARE, BIRS, CASSARATE, Scenario, create_test_app, open_session
 
 
 @dataclass
@@ -24,8 +24,8 @@ class Hub:
 
 
 @pytest.fixture
-def hub(story: Story) -> Hub:
-    return Hub(app_over(story), free_ports(1)[0])
+def hub(story: Scenario) -> Hub:
+    return Hub(create_test_app(story), free_ports(1)[0])
 
 
 def go_live(page: Page, path: str) -> None:
@@ -33,17 +33,17 @@ def go_live(page: Page, path: str) -> None:
     expect(page.locator("[data-live=live]")).to_be_visible()
 
 
-def end_sessions(story: Story) -> None:
+def end_sessions(story: Scenario) -> None:
     with story.database.write() as unit:
         unit.execute(delete(SessionRecord))
 
 
-def test_only_what_has_changed_is_touched(story: Story, hub: Hub, tabs: Tabs) -> None:
+def test_only_what_has_changed_is_touched(story: Scenario, hub: Hub, tabs: Tabs) -> None:
     story.found()
     story.evaluate(0, 21)
     story.play_round(1)
     story.evaluate(1, 49)
-    page = tabs.open(hub.url, session_of(story, "auditor"))
+    page = tabs.open(hub.url, open_session(story, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
         page.get_by_text("For a check by machine").press("Enter")
@@ -62,9 +62,9 @@ def test_only_what_has_changed_is_touched(story: Story, hub: Hub, tabs: Tabs) ->
         assert page.evaluate("echarts.getInstanceByDom(curve).getOption().xAxis[0].data.length") == 3
 
 
-def test_a_lost_connection_is_said_and_what_was_missed_arrives(story: Story, hub: Hub, tabs: Tabs) -> None:
+def test_a_lost_connection_is_said_and_what_was_missed_arrives(story: Scenario, hub: Hub, tabs: Tabs) -> None:
     story.found()
-    page = tabs.open(hub.url, session_of(story, "auditor"))
+    page = tabs.open(hub.url, open_session(story, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/")
     expect(page.get_by_text("The connection to the hub is lost")).to_be_visible()
@@ -78,10 +78,10 @@ def test_a_lost_connection_is_said_and_what_was_missed_arrives(story: Story, hub
 
 
 def test_nothing_is_lost_when_a_session_ends_in_the_middle_of_a_form(
-    story: Story, hub: Hub, tabs: Tabs
+    story: Scenario, hub: Hub, tabs: Tabs
 ) -> None:
     story.found(approved=())
-    page = tabs.open(hub.url, session_of(story, "operator", BIRS))
+    page = tabs.open(hub.url, open_session(story, "operator", BIRS))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1/approval")
         page.get_by_label("Not for you?").fill("We have too few such letters.")
@@ -92,7 +92,7 @@ def test_nothing_is_lost_when_a_session_ends_in_the_middle_of_a_form(
         expect(page.get_by_text("Your session has ended")).to_be_visible()
         page.get_by_role("button", name="Say no").press("Enter")
         expect(page.locator(".lead")).to_contain_text("What you typed is not lost")
-        cookie = session_of(story, "operator", BIRS)
+        cookie = open_session(story, "operator", BIRS)
         page.context.add_cookies([{"name": "collegium_session", "value": cookie, "url": hub.url}])
         page.get_by_role("button", name="Send it again").click()
         expect(page.locator(".lead")).to_contain_text("You have said no")

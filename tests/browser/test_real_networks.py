@@ -21,7 +21,7 @@ from deploy.demo.hospitals import approve_at_all_hospitals
 from deploy.demo.layout import Layout
 from deploy.demo.profile import NETWORK_NAMES
 from deploy.demo.system import orchestrator_environment
-from tests.browser.actions import fill, follow, go_on, hand_in_signed, press, saved, says
+from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
 from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub
 
@@ -66,16 +66,16 @@ def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs:
     page.goto(link)
     press(page, "Sign in")
     comes_to_say(page, "4 hospital networks are teaching a language model together")
-    says(page, "Tells a label from the last letter of a text")
+    expect_text(page, "Tells a label from the last letter of a text")
     comes_to_say(page, "Round 1 made a new model")
     read_until(run.output, "everything stays up")
-    says(page, "Nothing waits for a decision, and nothing is degraded")
+    expect_text(page, "Nothing waits for a decision, and nothing is degraded")
     follow(page, "last-letter")
-    says(page, "before training it got")
+    expect_text(page, "before training it got")
     follow(page, "Round 1")
-    says(page, "updates were taken in")
+    expect_text(page, "updates were taken in")
     follow(page, "Networks", NETWORK_NAMES[0])
-    says(page, "hospital-2")
+    expect_text(page, "hospital-2")
     assert violations(page) == []
 
 
@@ -88,17 +88,17 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
     press(admin, "Sign in")
     follow(admin, "Tasks", "New task")
     fill(admin, name="by-hand", purpose="The same, drafted in a form.")
-    go_on(admin, "Records")
+    next_step(admin, "Records")
     fill(admin, labels="a\nb\nc\nd", example_text="box", example_completion="b")
-    go_on(admin, "Training")
-    go_on(admin, "Rounds")
+    next_step(admin, "Training")
+    next_step(admin, "Rounds")
     fill(admin, rounds="1", proposers="2", voters="3", min_seats="4")
-    go_on(admin, "Networks")
-    go_on(admin, "Terms")
+    next_step(admin, "Networks")
+    next_step(admin, "Terms")
     press(admin, "Send it to the council")
     keys = [layout.council_key(member) for member in MEMBERS[:THRESHOLD]]
-    hand_in_signed(admin, keys, layout.deployment, tmp_path)
-    says(admin, "it is in force")
+    sign_and_submit(admin, keys, layout.deployment, tmp_path)
+    expect_text(admin, "it is in force")
     follow(admin, "Open the task")
     with run.copy.admin() as api:
         approve_at_all_hospitals(layout, api.get("/v1/tasks/2").json()["terms"]["spec_digest"])
@@ -110,10 +110,10 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
     follow(admin, "Models", "by-hand, round 1")
     with run.copy.admin() as api:
         final = api.get("/v1/tasks/2/rounds/1").json()
-    assert file_digest(saved(admin, re.compile("The add-on"), tmp_path)) == final["aggregate_digest"]
+    assert file_digest(download_file(admin, re.compile("The add-on"), tmp_path)) == final["aggregate_digest"]
     follow(admin, "by-hand")
     run.collegium(
-        *("verify", "--bundle", saved(admin, "Evidence, with its proofs", tmp_path), "--task", "2"),
+        *("verify", "--bundle", download_file(admin, "Evidence, with its proofs", tmp_path), "--task", "2"),
         *("--signers", layout.pinned_council, "--deployment", layout.deployment),
         *("--rpc-url", re.findall(r'rpc_url = "(.+)"', layout.hub_settings.read_text())[0]),
     )

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 
 from deploy.demo.ports import free_ports
 from orchestrator.options import AppOptions
-from tests.browser.actions import press, says
+from tests.browser.actions import expect_text, press
 from tests.browser.chromium import Tabs, served, violations
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -29,12 +29,12 @@ def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
         options = {"protocol": "ctap2", "transport": "internal", **able}
         authenticator.send("WebAuthn.addVirtualAuthenticator", {"options": options})
         page.goto(link)
-        says(page, NETWORKS[0].name)
+        expect_text(page, NETWORKS[0].name)
         assert page.context.cookies() == []
         assert violations(page) == []
         press(page, "Sign in")
         press(page, "Make a passkey")
-        says(page, "You sign in with a passkey")
+        expect_text(page, "You sign in with a passkey")
         press(page, "Sign out")
         press(page, "Sign in with a passkey")
         expect(page.get_by_role("heading", level=1)).not_to_contain_text("Sign in")

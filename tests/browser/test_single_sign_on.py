@@ -5,10 +5,10 @@ from pathlib import Path
 from playwright.sync_api import Page
 
 from deploy.demo.ports import free_ports
-from tests.browser.actions import follow, press, says
+from tests.browser.actions import expect_text, follow, press
 from tests.browser.chromium import Tabs, served
 from tests.oidc.provider import ROLES, provider_at, running_provider
-from tests.support.dashboard_scenario import Story, app_over
+from tests.support.dashboard_scenario import Scenario, create_test_app
 
 
 def sign_in(page: Page, name: str) -> None:
@@ -23,20 +23,20 @@ def sign_in(page: Page, name: str) -> None:
 
 
 def test_the_groups_of_a_person_say_what_they_may(tabs: Tabs, tmp_path: Path) -> None:
-    story, (port,) = Story(tmp_path), free_ports(1)
+    story, (port,) = Scenario(tmp_path), free_ports(1)
     # Another site than the provider's 127.0.0.1, as in real life.
     url = f"http://localhost:{port}"
     with running_provider(url) as issuer:
-        app = app_over(story, public_url=url, identity_provider=provider_at(issuer), roles=ROLES)
+        app = create_test_app(story, public_url=url, identity_provider=provider_at(issuer), roles=ROLES)
         with served(app, port):
             sign_in(admin := tabs.open(url), "ada")
-            says(admin, "There is no task yet")
+            expect_text(admin, "There is no task yet")
             follow(admin, "Settings")
-            says(admin, "ada")
+            expect_text(admin, "ada")
             press(admin, "Sign out")
-            says(admin, "Sign in with your organisation")
+            expect_text(admin, "Sign in with your organisation")
 
             sign_in(stranger := tabs.open(url), "carl")
-            says(stranger, "Your account has no role at this hub")
+            expect_text(stranger, "Your account has no role at this hub")
             assert stranger.request.get("/tasks").status == 401
     story.database.close()

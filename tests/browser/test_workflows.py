@@ -27,7 +27,7 @@ from deploy.demo.ports import free_ports
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
 from orchestrator.identity.users import UserService
-from tests.browser.actions import fill, follow, go_on, hand_in_signed, press, saved, says
+from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, served, violations
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub
@@ -78,7 +78,7 @@ class Consortium:
         press(page, "Sign in")
         page.get_by_label("A name for it").fill("Laptop")
         press(page, "Make a passkey")
-        says(page, "You sign in with a passkey")
+        expect_text(page, "You sign in with a passkey")
         press(page, "Sign out")
         press(page, "Sign in with a passkey")
         expect(page.get_by_role("heading", name="Overview")).to_be_visible()
@@ -86,10 +86,10 @@ class Consortium:
 
     def council_signs(self, page: Page) -> None:
         keys = [write_key(self.folder / f"member-{n}.key", COUNCIL_KEYS[n]) for n in range(2)]
-        hand_in_signed(page, keys, self.folder / "deployment.json", self.folder)
-        says(page, "Enough members have signed")
+        sign_and_submit(page, keys, self.folder / "deployment.json", self.folder)
+        expect_text(page, "Enough members have signed")
         self.catch_up()
-        says(page, "it is in force")
+        expect_text(page, "it is in force")
 
     @property
     def deployment(self) -> tuple[str, str]:
@@ -152,7 +152,7 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
     follow(admin, "Invite a network")
     admin.get_by_label("Its name").fill("Emme Clinics")
     press(admin, "Make the invitation")
-    invite = Invite.parse(saved(admin, "Save the invitation", whole.folder).read_text())
+    invite = Invite.parse(download_file(admin, "Save the invitation", whole.folder).read_text())
     follow(admin, "Overview")
     keys = {
         "node": NEWCOMER.address,
@@ -179,21 +179,21 @@ def test_an_admin_invites_a_network_checks_its_keys_and_has_it_admitted(
         admin.keyboard.type(group)
         admin.keyboard.press("Tab")
     admin.keyboard.press("Enter")
-    says(admin, "The check number is not the same")
+    expect_text(admin, "The check number is not the same")
     expect(admin.locator("[aria-invalid]")).to_have_attribute("aria-label", "Group 4")
     assert violations(admin) == []
     admin.get_by_label("Group 4").fill(groups[3])
     press(admin, "Compare, and prepare the admission")
     whole.council_signs(admin)
     follow(admin, "Networks")
-    says(admin, "4 networks are members")
+    expect_text(admin, "4 networks are members")
     whole.world.nodes[NEWCOMER.address] = NEWCOMER
 
 
 def test_an_admin_drafts_a_task(whole: Consortium, admin: Page) -> None:
     follow(admin, "Tasks", "New task")
     fill(admin, name="wards", purpose="Suggests a ward for a referral.")
-    go_on(admin, "Records")
+    next_step(admin, "Records")
     fill(
         admin,
         prompt="{text}\nWhich ward?",
@@ -206,21 +206,21 @@ def test_an_admin_drafts_a_task(whole: Consortium, admin: Page) -> None:
     fill(admin, example_completion="skin")
     press(admin, "Show what it learns")
     expect(admin.locator("mark")).to_have_text("skin")
-    go_on(admin, "Training")
+    next_step(admin, "Training")
     fill(admin, steps="7")
-    go_on(admin, "Rounds")
+    next_step(admin, "Rounds")
     fill(admin, rounds="5", proposers="4", voters="4")
     admin.get_by_label("With money").check()
     admin.get_by_text("Finer settings").click()
     for name in ("training_s", "committing_s", "revealing_s", "attesting_s"):
         admin.locator(f"#{name}").select_option("600")
-    go_on(admin, "Networks")
-    go_on(admin, "Terms")
-    says(admin, "In each of 5 rounds, up to 4 networks are drawn")
+    next_step(admin, "Networks")
+    next_step(admin, "Terms")
+    expect_text(admin, "In each of 5 rounds, up to 4 networks are drawn")
     press(admin, "Send it to the council")
     whole.council_signs(admin)
     follow(admin, "Open the task")
-    says(admin, "3 more networks have to take part")
+    expect_text(admin, "3 more networks have to take part")
     terms = whole.world.views.task(1).terms
     spec = whole.world.specs[1] = TaskSpec.parse(whole.world.artifact_path(terms.spec_digest).read_bytes())
     assert (spec.training.steps, spec.data.kind, terms.rounds, terms.has_money) == (7, "choices", 5, True)
@@ -234,13 +234,13 @@ def test_an_operator_refuses_with_a_reason_and_then_approves(
     operator.get_by_label("Not for you?").fill("Our board has not met yet.")
     press(operator, "Say no")
     follow(admin, "Tasks", "wards")
-    says(admin, "Our board has not met yet.")
+    expect_text(admin, "Our board has not met yet.")
     whole.world.payer.fund(1, 5000 * 10**18)
     for node in whole.world.nodes.values():
         whole.world.approve(1, node)
         whole.world.payer.deposit(1, node.address)
     whole.catch_up()
-    says(operator, "You take part")
+    expect_text(operator, "You take part")
 
 
 def test_an_admin_watches_and_sees_why_an_update_was_refused(whole: Consortium, admin: Page) -> None:
@@ -249,9 +249,9 @@ def test_an_admin_watches_and_sees_why_an_update_was_refused(whole: Consortium, 
         whole.world.play_round(1, script)
         whole.catch_up()
         whole.evaluate(number, correct)
-    says(admin, "The model gets 65.0 % right; after round 1 it got 35.0 %")
+    expect_text(admin, "The model gets 65.0 % right; after round 1 it got 35.0 %")
     follow(admin, "Round 2")
-    says(
+    expect_text(
         admin, "Refused: with it, the model answers clearly worse. The middle of the others' scores is −0.900"
     )
 
@@ -264,13 +264,13 @@ def test_a_fault_is_explained_and_its_fine_waived(whole: Consortium, admin: Page
     follow(operator, "Overview", "Say what happened", "Say what happened")
     operator.get_by_label("Why?").fill("A power cut.")
     press(operator, "Send it")
-    says(operator, "A power cut.")
+    expect_text(operator, "A power cut.")
     follow(admin, "Overview", "Judge")
-    says(admin, "A power cut.")
+    expect_text(admin, "A power cut.")
     follow(admin, "Waive the fine …")
     press(admin, "Prepare the waiver")
     whole.council_signs(admin)
-    says(operator, "The council has waived the fine of 50.00")
+    expect_text(operator, "The council has waived the fine of 50.00")
 
 
 def test_an_operator_sees_its_sites_what_left_them_and_its_points(whole: Consortium, operator: Page) -> None:
@@ -287,9 +287,9 @@ def test_an_operator_sees_its_sites_what_left_them_and_its_points(whole: Consort
     ).is_success
     follow(operator, "Your network")
     for text in ("The base model is missing", "collegium hospital fetch-model", "3 model updates, 600 B"):
-        says(operator, text)
+        expect_text(operator, text)
     follow(operator, "Ledger")
-    says(operator, "Your network has")
+    expect_text(operator, "Your network has")
 
 
 def test_an_admin_compares_models_takes_one_home_and_prints_the_report(
@@ -299,13 +299,13 @@ def test_an_admin_compares_models_takes_one_home_and_prints_the_report(
     admin.get_by_label("Compare: wards, round 3").uncheck()
     admin.get_by_label("Compare: wards, round 1").check()
     press(admin, "Compare what is ticked")
-    says(admin, "Round 2 is better, by 30.0 percentage points")
+    expect_text(admin, "Round 2 is better, by 30.0 percentage points")
     expect(admin.get_by_role("row", name="skin")).to_contain_text("Better")
     follow(admin, "Round 2")
-    adapter = saved(admin, re.compile("The add-on"), whole.folder)
+    adapter = download_file(admin, re.compile("The add-on"), whole.folder)
     assert file_digest(adapter) == whole.world.views.round(1, 2).aggregate_digest
     follow(admin, "wards", "Record of processing activities")
-    says(admin, "Suggests a ward for a referral.")
+    expect_text(admin, "Suggests a ward for a referral.")
     assert admin.pdf().startswith(b"%PDF")
 
 
@@ -322,10 +322,10 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(whole: Consorti
     page.get_by_label("First round").fill("2")
     page.get_by_label("Records").fill("1")
     press(page, "Report it")
-    says(page, "2 models follow from the withdrawn records")
+    expect_text(page, "2 models follow from the withdrawn records")
     follow(admin, "Overview", "Decide", "Draft the sequel")
     for step in ("Records", "Training", "Rounds", "Networks", "Terms"):
-        go_on(admin, step)
+        next_step(admin, step)
     press(admin, "Send it to the council")
     whole.council_signs(admin)
     assert (
@@ -336,7 +336,7 @@ def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(whole: Consorti
     admin.get_by_label("The new task").select_option("2")
     press(admin, "Record it")
     follow(admin, "wards, round 3")
-    says(admin, "The work goes on in wards-2, from a model that has not learnt from them.")
+    expect_text(admin, "The work goes on in wards-2, from a model that has not learnt from them.")
 
 
 def test_an_admin_has_a_task_paused(whole: Consortium, admin: Page) -> None:
@@ -352,18 +352,18 @@ def test_an_auditor_searches_the_log_and_checks_the_evidence_without_the_hub(
     page = added(whole, admin, "Audrey", "auditor")
     AuditSelfCheck(whole.hub.database, whole.hub.clock).run_once()
     follow(page, "Audit")
-    says(page, "The log is whole")
+    expect_text(page, "The log is whole")
     page.get_by_label("Person or word").fill("request to join")
     page.get_by_label("Result").select_option("refused")
     press(page, "Search")
     expect(page.locator("tbody tr")).to_have_text([re.compile("Ada .passkey.*wrong check number", re.DOTALL)])
     chain = ("--rpc-url", whole.world.anvil.rpc_url, *whole.deployment)
-    log = saved(page, "Export the log", whole.folder)
+    log = download_file(page, "Export the log", whole.folder)
     checked = CliRunner().invoke(collegium, ["audit", "verify", str(log), *chain, "--json"])
     assert json.loads(checked.stdout)["data"]["rows"] > 20
     follow(page, "Tasks", "wards")
     (signers := whole.folder / "signers").write_text(f"council 2 {' '.join(MEMBERS)}")
-    bundle = saved(page, "Evidence, with its proofs", whole.folder)
+    bundle = download_file(page, "Evidence, with its proofs", whole.folder)
     done = CliRunner().invoke(
         verify, ["--bundle", str(bundle), "--task", "1", "--signers", str(signers), *chain]
     )
@@ -383,7 +383,7 @@ def test_a_passkey_answers_once_and_only_while_it_is_kept(whole: Consortium, adm
     assert page.request.get("/account/passkey").status == 403, "an old session adds none"
     follow(page, "Ben (passkey)", "Remove …")
     press(page, "Remove")
-    says(page, "Make a passkey now")
+    expect_text(page, "Make a passkey now")
     press(page, "Sign out")
     press(page, "Sign in with a passkey")
-    says(page, "The passkey was not accepted")
+    expect_text(page, "The passkey was not accepted")

@@ -2,7 +2,7 @@
 
 Events go through the real indexer into a real database, calls into the real outbox; only the chain is a
 script.
-Time stands still between steps; ``Story.now_unix_s`` is the clock and the newest block's time.
+Time stands still between steps; ``Scenario.now_unix_s`` is the clock and the newest block's time.
 """
 
 import json
@@ -174,7 +174,7 @@ class ScriptedChain:
         raise NotImplementedError
 
 
-class Story:
+class Scenario:
     """Tells what happens, step by step; every step is on the page when its method returns."""
 
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
@@ -386,26 +386,26 @@ class Story:
         EvaluationService(self.database, self).record(record)
 
 
-def words(html: str) -> str:
+def visible_text(html: str) -> str:
     """The text that a reader sees, with single spaces."""
     return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
 
 
-def session_of(story: Story, role: Role, node: str | None = None) -> str:
+def open_session(story: Scenario, role: Role, node: str | None = None) -> str:
     """The cookie of somebody who has signed in."""
     holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
     return SessionService(story.database, story).open(holder)
 
 
-def browser_of(story: Story, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
+def signed_in_client(story: Scenario, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
     """A browser without scripts, in which somebody is signed in."""
     headers = {"origin": "http://hub.test", "accept": "text/html"}
     client = TestClient(app, base_url="http://hub.test", headers=headers)
-    client.cookies.set("collegium_session", session_of(story, role, node))
+    client.cookies.set("collegium_session", open_session(story, role, node))
     return client
 
 
-def app_over(story: Story, outlet: WebhookConfig | None = None, **options: Any) -> FastAPI:
+def create_test_app(story: Scenario, outlet: WebhookConfig | None = None, **options: Any) -> FastAPI:
     """The hub's real application over the story's records."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
     return create_app(story.database, story.artifacts, DEPLOYMENT, story, outlet, chosen)

@@ -43,7 +43,7 @@ from tests.support.dashboard_scenario import (
     TERMS,
     TOKEN,
     WITHOUT_BIRS,
-    Story,
+    Scenario,
     digest,
 )
 from tests.support.task_specs import changed
@@ -54,7 +54,7 @@ ADMIN = Principal("office (passkey)", "admin", 1 << 40)
 
 
 @dataclass(frozen=True)
-class Shown:
+class ShowcasePage:
     """A page, and who looks at it; an operator is that of Birs."""
 
     name: str
@@ -63,55 +63,57 @@ class Shown:
 
 
 PAGES = (
-    Shown("overview", "/"),
-    Shown("networks", "/networks"),
-    Shown("network", f"/networks/{DOUBS}"),
-    Shown("invite", "/networks/invite"),
-    Shown("enrolment", "/enrolments/1"),
-    Shown("tasks", "/tasks"),
-    Shown("task", "/tasks/1"),
-    Shown("task-waiting", "/tasks/2"),
-    Shown("task-new", "/tasks/new"),
-    Shown("pause", "/tasks/1/pause"),
-    Shown("round", "/tasks/1/rounds/2"),
-    Shown("fault", f"/tasks/1/rounds/3/faults/{BIRS}"),
-    Shown("record", "/tasks/1/record"),
-    Shown("models", "/models"),
-    Shown("model", f"/models/{MODEL}"),
-    Shown("compare", f"/models/compare?model={digest('aggregate 1')}&model={MODEL}"),
-    Shown("withdrawal", "/withdrawals/1"),
-    Shown("remedy", "/withdrawals/1/remedy"),
-    Shown("council", "/council"),
-    Shown("resolution", "/council/{action}"),
-    Shown("hand-in", "/council/{action}/signatures"),
-    Shown("ledger", "/ledger"),
-    Shown("audit", "/audit", "auditor"),
-    Shown("users", "/settings/users"),
-    Shown("user-new", "/settings/users/new"),
-    Shown("access", "/settings/access"),
-    Shown("access-new", "/settings/access/new"),
-    Shown("messages", "/settings/messages"),
-    Shown("message-new", "/settings/messages/new"),
-    Shown("account", "/account"),
-    Shown("operator", "/", "operator"),
-    Shown("operator-network", f"/networks/{BIRS}", "operator"),
-    Shown("operator-approval", "/tasks/2/approval", "operator"),
-    Shown("operator-withdraws", "/withdrawals/new", "operator"),
-    Shown("sign-in", "/login"),
+    ShowcasePage("overview", "/"),
+    ShowcasePage("networks", "/networks"),
+    ShowcasePage("network", f"/networks/{DOUBS}"),
+    ShowcasePage("invite", "/networks/invite"),
+    ShowcasePage("enrolment", "/enrolments/1"),
+    ShowcasePage("tasks", "/tasks"),
+    ShowcasePage("task", "/tasks/1"),
+    ShowcasePage("task-waiting", "/tasks/2"),
+    ShowcasePage("task-new", "/tasks/new"),
+    ShowcasePage("pause", "/tasks/1/pause"),
+    ShowcasePage("round", "/tasks/1/rounds/2"),
+    ShowcasePage("fault", f"/tasks/1/rounds/3/faults/{BIRS}"),
+    ShowcasePage("record", "/tasks/1/record"),
+    ShowcasePage("models", "/models"),
+    ShowcasePage("model", f"/models/{MODEL}"),
+    ShowcasePage("compare", f"/models/compare?model={digest('aggregate 1')}&model={MODEL}"),
+    ShowcasePage("withdrawal", "/withdrawals/1"),
+    ShowcasePage("remedy", "/withdrawals/1/remedy"),
+    ShowcasePage("council", "/council"),
+    ShowcasePage("resolution", "/council/{action}"),
+    ShowcasePage("hand-in", "/council/{action}/signatures"),
+    ShowcasePage("ledger", "/ledger"),
+    ShowcasePage("audit", "/audit", "auditor"),
+    ShowcasePage("users", "/settings/users"),
+    ShowcasePage("user-new", "/settings/users/new"),
+    ShowcasePage("access", "/settings/access"),
+    ShowcasePage("access-new", "/settings/access/new"),
+    ShowcasePage("messages", "/settings/messages"),
+    ShowcasePage("message-new", "/settings/messages/new"),
+    ShowcasePage("account", "/account"),
+    ShowcasePage("operator", "/", "operator"),
+    ShowcasePage("operator-network", f"/networks/{BIRS}", "operator"),
+    ShowcasePage("operator-approval", "/tasks/2/approval", "operator"),
+    ShowcasePage("operator-withdraws", "/withdrawals/new", "operator"),
+    ShowcasePage("sign-in", "/login"),
 )
 
 
-def operator_of(node: str) -> Principal:
+def operator_principal(node: str) -> Principal:
     """Who speaks for a network."""
     return Principal(f"{NAMES.get(node, node).split()[0].lower()}-operations", "operator", 1 << 40, node)
 
 
-def by(who: Principal, operation: str, task: int | None = None, node: str | None = None) -> AuditContext:
+def audit_context(
+    who: Principal, operation: str, task: int | None = None, node: str | None = None
+) -> AuditContext:
     """What the audit log says of the next change."""
     return AuditContext(lambda: AuditAction(operation, "none", task, None, node), who.name, who.role)
 
 
-def declare(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
+def report_status(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
     """A network says how its two hospitals are."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
@@ -120,13 +122,13 @@ def declare(services: Services, node: str, problem: str | None = None, days_left
     ]
     ends_unix_s = services.clock.now_unix_s() + days_left * DAY_S
     status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": ends_unix_s})
-    with audit_as(by(operator_of(node), "report_sites", node=node)):
-        services[StatusService].report(operator_of(node), node, status)
+    with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
+        services[StatusService].report(operator_principal(node), node, status)
 
 
-def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
+def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
     """A network is invited, and asks to join."""
-    with audit_as(by(ADMIN, "invite_network")):
+    with audit_as(audit_context(ADMIN, "invite_network")):
         secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
     node = derive_address(key)
     statement = Enrolment(
@@ -141,7 +143,7 @@ def apply(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_
     return statement
 
 
-def task_template(story: Story, spec: TaskSpec = SPEC) -> None:
+def add_task_template(story: Scenario, spec: TaskSpec = SPEC) -> None:
     """A spec's base model is on task_template."""
     with story.database.write() as unit:
         unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
@@ -149,11 +151,11 @@ def task_template(story: Story, spec: TaskSpec = SPEC) -> None:
         ).model_dump(mode="json")
 
 
-def tell(story: Story, app: FastAPI) -> str:
+def populate_showcase(story: Scenario, app: FastAPI) -> str:
     """All of it; the digest of the order that waits."""
     services: Services = app.state.services
     story.found(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
-    task_template(story)
+    add_task_template(story)
     story.evaluate(0, 17)
     for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
         # The round that is shown step by step, so that each network has a time of its own.
@@ -162,14 +164,16 @@ def tell(story: Story, app: FastAPI) -> str:
             story.vote(number, scores)
         story.evaluate(number, correct)
     story.fine(3, BIRS)
-    with audit_as(by(operator_of(BIRS), "explain_fault", TASK, BIRS)):
+    with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
         said = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
-        services[CommentService].comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
+        services[CommentService].comment_on_fault(
+            operator_principal(BIRS), "explained", (TASK, 3, BIRS), said
+        )
     _second_task(story, services)
-    with audit_as(by(operator_of(AARE), "report_withdrawal", TASK, AARE)):
-        services[WithdrawalService].report(operator_of(AARE), AARE, TASK, 3, 2)
-    apply(services)
-    with audit_as(by(ADMIN, "pause_task", 2)):
+    with audit_as(audit_context(operator_principal(AARE), "report_withdrawal", TASK, AARE)):
+        services[WithdrawalService].report(operator_principal(AARE), AARE, TASK, 3, 2)
+    request_enrolment(services)
+    with audit_as(audit_context(ADMIN, "pause_task", 2)):
         action = services[GovernanceActionService].change_task(Pause(task=2), None)
     services[GovernanceActionService].submit(action.file.signed(MEMBER_KEYS[0]), is_admin=False)
     for name, role, node in (
@@ -177,21 +181,21 @@ def tell(story: Story, app: FastAPI) -> str:
         ("privacy", "auditor", None),
         ("it", "operator", BIRS),
     ):
-        with audit_as(by(ADMIN, "create_user")):
+        with audit_as(audit_context(ADMIN, "create_user")):
             services[UserService].add(ADMIN, UserCreateRequest(name=name, role=role, node=node))
     services[TokenService].issue("auditor", "monitoring")
     with story.at_once():
         story.train(4)
         story.commit(4, (AARE, DOUBS))
     for node, problem, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
-        declare(services, node, problem, days_left)
-    declare(services, DOUBS, "not_connected")
-    services[StatusService].report_egress(operator_of(BIRS), BIRS, "Birs General", _summary(story))
+        report_status(services, node, problem, days_left)
+    report_status(services, DOUBS, "not_connected")
+    services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(story))
     services[AuditSelfCheck].run_once()
     return action.action
 
 
-def _second_task(story: Story, services: Services) -> None:
+def _second_task(story: Scenario, services: Services) -> None:
     terms = TERMS.model_copy(update={"spec_digest": _SECOND.digest})
     story.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
     with story.database.write() as unit:
@@ -199,12 +203,12 @@ def _second_task(story: Story, services: Services) -> None:
         unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
     story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))
     story.happen(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
-    with audit_as(by(operator_of(CASSARATE), "decline_task", 2, CASSARATE)):
+    with audit_as(audit_context(operator_principal(CASSARATE), "decline_task", 2, CASSARATE)):
         said = CommentRequest(reason="Our radiology writes no structured reports.")
-        services[CommentService].decline(operator_of(CASSARATE), 2, CASSARATE, said)
+        services[CommentService].decline(operator_principal(CASSARATE), 2, CASSARATE, said)
 
 
-def _summary(story: Story) -> EgressSummary:
+def _summary(story: Scenario) -> EgressSummary:
     last = {"last_unix_s": story.time_unix_s - 200}
     totals = [
         {"kind": "update", "count": 2, "size_bytes": 13_107_400, "with_noise": 2, **last},

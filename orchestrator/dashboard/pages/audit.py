@@ -13,9 +13,9 @@ from orchestrator.audit.export import MEDIA_TYPE
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
-from orchestrator.dashboard.context import Visitor, form_at
+from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.rendering import words_for
+from orchestrator.dashboard.rendering import get_request_translator
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.web.bodies import NoNullBytes
@@ -27,7 +27,7 @@ _Text = Annotated[str, Field(max_length=200), NoNullBytes]
 _EMPTY_IS_NONE = BeforeValidator(lambda value: value.strip() or None if isinstance(value, str) else value)
 
 
-class Search(BaseModel):
+class AuditSearch(BaseModel):
     """The page's filters, as its form sends them. Days are UTC's, and both belong to the period."""
 
     text: Annotated[_Text | None, _EMPTY_IS_NONE] = None
@@ -41,9 +41,9 @@ class Search(BaseModel):
 
 
 @router.get("", name="list_audit_rows")
-def show_audit(visit: Visitor, search: Annotated[Search, Query()]) -> Response:
+def show_audit(visit: PageContextDep, search: Annotated[AuditSearch, Query()]) -> Response:
     """Newest first. A word is also looked for in what the page calls an operation, a node or a task."""
-    words, text = words_for(visit.request), (search.text or "").lower()
+    words, text = get_request_translator(visit.request), (search.text or "").lower()
     named = (each.removeprefix("did-") for each in words.ids if text and each.startswith("did-"))
     state = visit.services[AuditSelfCheck].state()
     with visit.reading() as whole:
@@ -61,8 +61,8 @@ def show_audit(visit: Visitor, search: Annotated[Search, Query()]) -> Response:
         return visit.page("audit", whole=whole, page=page, state=state)
 
 
-@form_at(router, "/check", "verify_audit_log")
-def check_again(visit: Visitor) -> Response:
+@form_route(router, "/check", "verify_audit_log")
+def check_again(visit: PageContextDep) -> Response:
     """Have the worker begin anew."""
 
     def do() -> str:
@@ -73,7 +73,7 @@ def check_again(visit: Visitor) -> Response:
 
 
 @router.get("/log.jsonl", name="export_audit_log")
-def export(visit: Visitor) -> Response:
+def export(visit: PageContextDep) -> Response:
     """What `collegium audit verify` reads."""
     return stream_download(
         visit.request, visit.session, visit.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE

@@ -7,7 +7,7 @@ from fastapi.responses import Response
 
 from contracts.protocol.governance_actions import GovernanceActionFile
 from orchestrator.common.errors import UnprocessableError
-from orchestrator.dashboard.context import Visitor, form_at
+from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
@@ -18,13 +18,13 @@ router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=F
 _ROWS = 25
 
 
-def action_page(digest: str | None) -> str:
+def get_action_path(digest: str | None) -> str:
     """Where an order is shown; without one, nothing was left to order."""
     return "/networks" if digest is None else f"/council/{digest}"
 
 
 @router.get("", name="list_actions")
-def show_actions(visit: Visitor, before: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
+def show_actions(visit: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
     """What waits for signatures, and what was ordered."""
     with visit.reading() as whole:
         page = load_actions(whole.unit, visit.services.clock, (before,) if before else None, _ROWS, None)
@@ -32,7 +32,7 @@ def show_actions(visit: Visitor, before: Annotated[int, Query(ge=0, lt=1 << 63)]
 
 
 @router.get("/{digest}", name="get_action")
-def show_action(digest: ActionInPath, visit: Visitor) -> Response:
+def show_action(digest: ActionInPath, visit: PageContextDep) -> Response:
     """An order in plain words, who has signed, and how to sign."""
     action = visit.services[GovernanceActionService].get(digest)
     with visit.reading() as whole:
@@ -40,7 +40,7 @@ def show_action(digest: ActionInPath, visit: Visitor) -> Response:
 
 
 @router.get("/{digest}/action.json", name="get_action")
-def download_action(digest: ActionInPath, visit: Visitor) -> Response:
+def download_action(digest: ActionInPath, visit: PageContextDep) -> Response:
     """The file that `collegium council sign` takes."""
     file = visit.services[GovernanceActionService].get(digest).file.to_json()
     return Response(
@@ -50,29 +50,29 @@ def download_action(digest: ActionInPath, visit: Visitor) -> Response:
     )
 
 
-@form_at(router, "/{digest}/signatures", "submit_action")
-def hand_in(digest: ActionInPath, visit: Visitor) -> Response:
+@form_route(router, "/{digest}/signatures", "submit_action")
+def hand_in(digest: ActionInPath, visit: PageContextDep) -> Response:
     """Take the signatures of a file."""
 
     def submit() -> str:
         file = GovernanceActionFile.parse(visit.form.get("file", ""))
         if file.action.digest != digest:
             raise UnprocessableError("this file holds another order", code="other_action")
-        return action_page(
+        return get_action_path(
             visit.services[GovernanceActionService]
             .submit(file, is_admin=visit.session.role == "admin")
             .action
         )
 
-    return visit.take("council/hand_in", submit, back=action_page(digest))
+    return visit.take("council/hand_in", submit, back=get_action_path(digest))
 
 
-@form_at(router, "/{digest}/discard", "discard_action")
-def discard(digest: ActionInPath, visit: Visitor) -> Response:
+@form_route(router, "/{digest}/discard", "discard_action")
+def discard(digest: ActionInPath, visit: PageContextDep) -> Response:
     """Have the hub forget an order."""
 
     def do() -> str:
         visit.services[GovernanceActionService].discard(digest)
         return "/council"
 
-    return visit.ask("discard", action_page(digest), do)
+    return visit.ask("discard", get_action_path(digest), do)

@@ -10,9 +10,9 @@ from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.common.errors import UnprocessableError
-from orchestrator.dashboard.context import Visit, Visitor, form_at
+from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import action_page
+from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.governance.drafts.rules import InvalidDraftError, parse_draft_form
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
@@ -37,9 +37,9 @@ _VALUES = TypeAdapter(dict[str, Any])
 _LISTS = ("labels", "strata", "requested_nodes")
 
 
-@form_at(router, "/tasks/new", "draft_task")
+@form_route(router, "/tasks/new", "draft_task")
 def draft_task(
-    visit: Visitor,
+    visit: PageContextDep,
     like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,
     start_from: Digest | None = None,
 ) -> Response:
@@ -80,11 +80,11 @@ def draft_task(
             "has_treasury": visit.services[Deployment].treasury is not None,
         }
     if go == "create" and draft is not None and fault is None:
-        return visit.take("tasks/new", lambda: action_page(drafts.create(draft).action), **shown)
+        return visit.take("tasks/new", lambda: get_action_path(drafts.create(draft).action), **shown)
     return visit.page("tasks/new", **shown)
 
 
-def _with_step(visit: Visit, step: str) -> dict[str, Any]:
+def _with_step(visit: PageContext, step: str) -> dict[str, Any]:
     """What the earlier steps said, and what this one says. Raises UnprocessableError."""
     try:
         values, fields = _VALUES.validate_json(visit.form.get("draft", "")), STEPS[step]

@@ -7,9 +7,9 @@ from fastapi.responses import Response
 
 from contracts.digests import Digest
 from orchestrator.artifacts.service import ArtifactService
-from orchestrator.dashboard.context import Visitor
+from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.tasks import accuracies
+from orchestrator.dashboard.pages.tasks import load_accuracy_endpoints
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
@@ -24,7 +24,7 @@ _Number = Annotated[int, Query(ge=0, lt=1 << 32)]
 
 @router.get("/models", name="list_models")
 def show_models(
-    visit: Visitor, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
+    visit: PageContextDep, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
 ) -> Response:
     """Newest first; of one task, or of all."""
     with visit.reading() as whole:
@@ -32,11 +32,13 @@ def show_models(
             whole.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
         )
         tasks = [whole.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
-        return visit.page("models/list", whole=whole, page=page, accuracies=accuracies(whole, tasks))
+        return visit.page(
+            "models/list", whole=whole, page=page, accuracies=load_accuracy_endpoints(whole, tasks)
+        )
 
 
 @router.get("/models/compare", name="get_model_comparison")
-def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
+def compare(visit: PageContextDep, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
     """Two models, the older one first; or one, after its task's initial adapter."""
     with visit.reading() as whole:
         chosen = set(model)
@@ -49,7 +51,7 @@ def compare(visit: Visitor, model: Annotated[list[Digest], Query(max_length=_ROW
 
 
 @router.get("/models/{digest}", name="get_model")
-def show_model(digest: ModelInPath, visit: Visitor) -> Response:
+def show_model(digest: ModelInPath, visit: PageContextDep) -> Response:
     """A model's card, to be read or printed."""
     with visit.reading() as whole:
         card = build_model_card(whole.unit, visit.services[ArtifactService].store, digest)
@@ -65,7 +67,7 @@ def show_model(digest: ModelInPath, visit: Visitor) -> Response:
 
 @router.get("/files/{digest}/{name}", name="get_artifact")
 def download_file(
-    digest: Digest, name: Literal["adapter.safetensors", "task.json"], visit: Visitor
+    digest: Digest, name: Literal["adapter.safetensors", "task.json"], visit: PageContextDep
 ) -> Response:
     """An artifact that the chain has made public, under the name that `collegium local` expects."""
     artifacts = visit.services[ArtifactService]

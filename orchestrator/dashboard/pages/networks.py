@@ -11,9 +11,9 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.invite import Invite
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.dashboard.context import Visit, Visitor, form_at
+from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import action_page
+from orchestrator.dashboard.pages.council import get_action_path
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.routes import EnrolmentInPath, InviteRequest, RefusalRequest
 from orchestrator.governance.enrolment.service import EnrolmentService
@@ -30,7 +30,7 @@ _RESULTS = 10
 
 
 @router.get("/networks", name="list_nodes")
-def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = "") -> Response:
+def show_networks(visit: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
     """Can all take part?"""
     with visit.reading() as whole:
         heard = load_statuses(whole.unit, visit.session.node) if visit.may("list_sites") else {}
@@ -48,8 +48,8 @@ def show_networks(visit: Visitor, name: Annotated[str, Query(max_length=100)] = 
         )
 
 
-@form_at(router, "/networks/invite", "invite_network")
-def invite(visit: Visitor) -> Response:
+@form_route(router, "/networks/invite", "invite_network")
+def invite(visit: PageContextDep) -> Response:
     """Make the file that lets one network ask."""
     options = visit.services[AppOptions]
 
@@ -69,7 +69,7 @@ def invite(visit: Visitor) -> Response:
 
 
 @router.get("/networks/{node}", name="get_node")
-def show_network(node: NodeInPath, visit: Visitor) -> Response:
+def show_network(node: NodeInPath, visit: PageContextDep) -> Response:
     """One network. Its hospitals are for the consortium's users, and for its own operators."""
     is_open = visit.session.node in (None, node)
     with visit.reading() as whole:
@@ -92,8 +92,8 @@ def show_network(node: NodeInPath, visit: Visitor) -> Response:
         )
 
 
-@form_at(router, "/networks/{node}/dismiss", "end_enrolment")
-def dismiss(node: NodeInPath, visit: Visitor) -> Response:
+@form_route(router, "/networks/{node}/dismiss", "end_enrolment")
+def dismiss(node: NodeInPath, visit: PageContextDep) -> Response:
     """Draft the order; with it ends the enrolment, if the network came by one."""
     with visit.reading() as whole:
         require_node(whole.unit, node)
@@ -102,35 +102,35 @@ def dismiss(node: NodeInPath, visit: Visitor) -> Response:
 
     def draft() -> str:
         if enrolment is None:
-            return action_page(
+            return get_action_path(
                 visit.services[GovernanceActionService].draft_action(Dismiss(node=node)).action
             )
-        return action_page(visit.services[EnrolmentService].end(enrolment).action)
+        return get_action_path(visit.services[EnrolmentService].end(enrolment).action)
 
     return visit.ask("dismiss", f"/networks/{node}", draft, name=name)
 
 
 @router.get("/enrolments/{enrolment}", name="get_enrolment")
-def show_enrolment(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+def show_enrolment(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
     """Is it really them? The check number stands nowhere on this page: it has to be heard."""
     return visit.page("networks/enrolment", enrolment=visit.services[EnrolmentService].get(enrolment))
 
 
 @router.post("/enrolments/{enrolment}", name="approve_enrolment")
-def approve(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+def approve(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
     """Compare the six groups, and draft the admission."""
     service = visit.services[EnrolmentService]
     # Each as long as it should be, so that one which is too short does not shift the others.
     heard = "".join(group.strip().ljust(5, "?")[:5] for group in visit.form.getlist("group"))
     return visit.take(
         "networks/enrolment",
-        lambda: action_page(service.approve(enrolment, heard).action),
+        lambda: get_action_path(service.approve(enrolment, heard).action),
         enrolment=service.get(enrolment),
     )
 
 
-@form_at(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
-def refuse(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
+@form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
+def refuse(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
     """Say no, and why."""
     service, back = visit.services[EnrolmentService], f"/enrolments/{enrolment}"
 
@@ -141,7 +141,7 @@ def refuse(enrolment: EnrolmentInPath, visit: Visitor) -> Response:
     return visit.ask("refuse", back, do, name=service.get(enrolment).statement.network)
 
 
-def _free_group(visit: Visit) -> int:
+def _free_group(visit: PageContext) -> int:
     with visit.reading() as whole:
         groups = [
             whole.unit.scalar(select(func.max(table.group))) or 0 for table in (InviteRecord, EnrolmentRecord)

@@ -11,9 +11,9 @@ from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import UnavailableError
 from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
-from orchestrator.dashboard.context import Visitor
+from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.tasks import accuracies
+from orchestrator.dashboard.pages.tasks import load_accuracy_endpoints
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.overview.alerts import build_overview
 from orchestrator.rounds.responses import build_fault_response
@@ -33,7 +33,7 @@ _TOLD = (
 
 
 @router.get("/", name="get_overview")
-def show_overview(visit: Visitor) -> Response:
+def show_overview(visit: PageContextDep) -> Response:
     """What needs me, what happens if nobody decides, and what is degraded."""
     if missing := missing_vendor_files():
         raise UnavailableError(
@@ -48,14 +48,14 @@ def show_overview(visit: Visitor) -> Response:
             whole=whole,
             overview=build_overview(whole, visit.session),
             tasks=shown,
-            accuracies=accuracies(whole, shown),
+            accuracies=load_accuracy_endpoints(whole, shown),
             events=whole.unit[StreamRepository].newest(visit.session, _EVENTS, kinds=_TOLD),
         )
 
 
 @router.get("/ledger", name="list_points")
 def show_ledger(
-    visit: Visitor,
+    visit: PageContextDep,
     before: Annotated[int, Query(ge=2, lt=1 << 63)] = NEWEST,
     status: IntentStatus | Literal[""] = "",
 ) -> Response:

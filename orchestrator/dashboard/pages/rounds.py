@@ -9,10 +9,10 @@ from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.common.errors import NotFoundError
-from orchestrator.dashboard.context import Visit, Visitor, form_at
+from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.council import action_page
-from orchestrator.dashboard.pages.tasks import about
+from orchestrator.dashboard.pages.council import get_action_path
+from orchestrator.dashboard.pages.tasks import load_spec_context
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.models.service import compare_models
@@ -31,7 +31,7 @@ _HANDED_IN = ("round.proposed", "round.committed", "round.attested")
 
 
 @router.get("", name="get_round")
-def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> Response:
+def show_round(task: TaskInPath, round_number: RoundInPath, visit: PageContextDep) -> Response:
     """One round."""
     store = visit.services[ArtifactService].store
     with visit.reading() as whole:
@@ -42,7 +42,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
             "tasks/round",
             whole=whole,
             task=found,
-            **about(visit, found),
+            **load_spec_context(visit, found),
             round=build_round_responses(unit, [state], visit.services.clock)[0],
             absences=build_absences(state, load_absence_notes(unit, task, round_number, round_number)),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
@@ -52,14 +52,16 @@ def show_round(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> R
         )
 
 
-@form_at(router, "/void", "draft_action")
-def void(task: TaskInPath, round_number: RoundInPath, visit: Visitor) -> Response:
+@form_route(router, "/void", "draft_action")
+def void(task: TaskInPath, round_number: RoundInPath, visit: PageContextDep) -> Response:
     """Draft the order that takes a round's points back."""
     return _draft_action(visit, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 
 @router.get("/faults/{node}", name="list_faults")
-def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+def show_fault(
+    task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep
+) -> Response:
     """Did the network have a good reason?"""
     with visit.reading() as whole:
         unit = whole.unit
@@ -83,34 +85,36 @@ def show_fault(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, vi
         )
 
 
-@form_at(router, "/faults/{node}/waiver", "draft_action")
-def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+@form_route(router, "/faults/{node}/waiver", "draft_action")
+def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
     """Draft the order that gives a fine back."""
     return _draft_action(
         visit, "waive", Waive(task=task, round=round_number, node=node), name=_name(visit, node)
     )
 
 
-@form_at(router, "/faults/{node}/ruling", "uphold_fault")
-def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+@form_route(router, "/faults/{node}/ruling", "uphold_fault")
+def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
     """The admin says why the fault stands."""
     return _comment(visit, "upheld", (task, round_number, node))
 
 
-@form_at(router, "/faults/{node}/explanation", "explain_fault")
-def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: Visitor) -> Response:
+@form_route(router, "/faults/{node}/explanation", "explain_fault")
+def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
     """The network says what kept it."""
     return _comment(visit, "explained", (task, round_number, node))
 
 
-def _draft_action(visit: Visit, question: str, call: VoidRound | Waive, **values: object) -> Response:
+def _draft_action(visit: PageContext, question: str, call: VoidRound | Waive, **values: object) -> Response:
     def draft() -> str:
-        return action_page(visit.services[GovernanceActionService].draft_action(call).action)
+        return get_action_path(visit.services[GovernanceActionService].draft_action(call).action)
 
     return visit.ask(question, _page_above(visit), draft, **values)
 
 
-def _comment(visit: Visit, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]) -> Response:
+def _comment(
+    visit: PageContext, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]
+) -> Response:
     def keep() -> str:
         visit.services[CommentService].comment_on_fault(
             visit.session, kind, subject, visit.fields(CommentRequest)
@@ -120,10 +124,10 @@ def _comment(visit: Visit, kind: Literal["upheld", "explained"], subject: tuple[
     return visit.ask(kind, _page_above(visit), keep, name=_name(visit, subject[2]))
 
 
-def _name(visit: Visit, node: str) -> str:
+def _name(visit: PageContext, node: str) -> str:
     with visit.reading() as whole:
         return whole.name(node)
 
 
-def _page_above(visit: Visit) -> str:
+def _page_above(visit: PageContext) -> str:
     return visit.request.url.path.rpartition("/")[0]

@@ -5,7 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path
 from fastapi.responses import Response
 
-from orchestrator.dashboard.context import Visitor, form_at
+from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.members.withdrawal_routes import RemedyRequest, WithdrawalRequest
 from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal
@@ -15,8 +15,8 @@ router = APIRouter(prefix="/withdrawals", route_class=HtmlRoute, include_in_sche
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 
-@form_at(router, "/new", "report_withdrawal")
-def declare(visit: Visitor) -> Response:
+@form_route(router, "/new", "report_withdrawal")
+def declare(visit: PageContextDep) -> Response:
     """With the figures that `collegium hospital withdraw` has printed."""
     node = visit.session.node
     assert node is not None, "only operators may"
@@ -32,15 +32,15 @@ def declare(visit: Visitor) -> Response:
 
 
 @router.get("/{number}", name="get_withdrawal")
-def show_withdrawal(number: Number, visit: Visitor) -> Response:
+def show_withdrawal(number: Number, visit: PageContextDep) -> Response:
     """Which models follow from the records, and what was done."""
     with visit.reading() as whole:
         found = load_withdrawal(whole.unit, number, visit.session.node)
         return visit.page("networks/withdrawal", whole=whole, withdrawal=found)
 
 
-@form_at(router, "/{number}/remedy", "record_remedy")
-def record_remedy(number: Number, visit: Visitor) -> Response:
+@form_route(router, "/{number}/remedy", "record_remedy")
+def record_remedy(number: Number, visit: PageContextDep) -> Response:
     """The admin's word."""
 
     def do() -> str:

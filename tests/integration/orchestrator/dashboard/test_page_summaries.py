@@ -54,13 +54,13 @@ from tests.support.dashboard_scenario import (
     TASK,
     TOKEN,
     WITHOUT_BIRS,
-    Story,
-    app_over,
-    browser_of,
+    Scenario,
+    create_test_app,
     digest,
-    words,
+    signed_in_client,
+    visible_text,
 )
-from tests.support.dashboard_showcase import NEWCOMER_KEY, apply, declare, task_template
+from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
 from tests.support.orchestrator_double_rig import confirm_link
 
 ELSEWHERE = dict.fromkeys(("lead-to-provider", "lead-signed-in"), "test_orchestrator_single_sign_on.py")
@@ -74,7 +74,7 @@ def leads(answer: httpx.Response) -> list[str]:
 class Hub:
     """Asks as somebody who has just signed in, however much time the story lets pass."""
 
-    story: Story
+    story: Scenario
     app: Any
 
     @property
@@ -83,7 +83,7 @@ class Hub:
         return services
 
     def browser(self, role: Role = "admin", node: str | None = None) -> TestClient:
-        return browser_of(self.story, self.app, "operator" if node else role, node)
+        return signed_in_client(self.story, self.app, "operator" if node else role, node)
 
     def opens(
         self, path: str, *wanted: str, by: Role = "admin", node: str | None = None, says: str = ""
@@ -91,20 +91,20 @@ class Hub:
         """A page opens with just these sentences, and can be made in German too."""
         browser = self.browser(by, node)
         answer, german = browser.get(path), browser.get(path, headers={"accept-language": "de-CH, en;q=0.8"})
-        assert leads(answer) == leads(german) == list(wanted), words(answer.text)
-        assert says in words(answer.text)
+        assert leads(answer) == leads(german) == list(wanted), visible_text(answer.text)
+        assert says in visible_text(answer.text)
         assert '<html lang="de">' in german.text
 
     def sends(self, path: str, *wanted: str, node: str | None = None, **fields: object) -> httpx.Response:
         answer = self.browser(node=node).post(path, data=fields)
-        assert leads(answer) == list(wanted), words(answer.text)
+        assert leads(answer) == list(wanted), visible_text(answer.text)
         return answer
 
 
 @pytest.fixture
-def hub(story: Story) -> Hub:
+def hub(story: Scenario) -> Hub:
     outlet = WebhookConfig(ReceiversDouble(), WebhookKey(b"k" * 32))
-    return Hub(story, app_over(story, outlet, public_url="https://hub.test"))
+    return Hub(story, create_test_app(story, outlet, public_url="https://hub.test"))
 
 
 def test_every_sentence_is_tried_here() -> None:
@@ -115,7 +115,7 @@ def test_every_sentence_is_tried_here() -> None:
     assert all(lead in Path(__file__).with_name(file).read_text() for lead, file in ELSEWHERE.items())
 
 
-def test_an_empty_hub(story: Story, hub: Hub) -> None:
+def test_an_empty_hub(story: Scenario, hub: Hub) -> None:
     hub.opens("/", "no-network", "problems", says="It has read nothing yet")
     story.seat_council()
     hub.opens("/", "no-network", "calm")
@@ -133,11 +133,11 @@ def test_an_empty_hub(story: Story, hub: Hub) -> None:
     hub.opens("/", "no-task", "problems", says="The hub needs care")
 
 
-def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) -> None:
+def test_a_network_from_its_invitation_to_its_dismissal(story: Scenario, hub: Hub) -> None:
     story.found()
     hub.opens("/networks/invite", "invite")
     hub.sends("/networks/invite", "invitation", network="Emme Clinics")
-    number = apply(hub.services).check_number(DEPLOYMENT.registry_domain)
+    number = request_enrolment(hub.services).check_number(DEPLOYMENT.registry_domain)
     hub.opens("/", "decisions", "resting", says="Emme Clinics asks to join")
     hub.opens("/", "decisions-of-others", "resting", by="auditor")
     hub.opens("/networks", "networks", "networks-asking")
@@ -153,7 +153,7 @@ def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) 
     hub.opens("/enrolments/1", "enrolment-ended")
     story.happen(events.NodeDismissed(node))
     hub.opens(f"/networks/{node}", "network-dismissed")
-    apply(hub.services, "Saane", bytes([8]) * 32)
+    request_enrolment(hub.services, "Saane", bytes([8]) * 32)
     hub.opens("/enrolments/2/refusal", "ask-refuse")
     assert (
         "Nobody there" in hub.sends("/enrolments/2/refusal", "enrolment-refused", reason="Nobody there").text
@@ -161,17 +161,17 @@ def test_a_network_from_its_invitation_to_its_dismissal(story: Story, hub: Hub) 
     assert hub.services[EnrolmentService].get(2).status == "refused"
 
 
-def test_how_a_network_is(story: Story, hub: Hub) -> None:
+def test_how_a_network_is(story: Scenario, hub: Hub) -> None:
     story.found()
     page = f"/networks/{AARE}"
     hub.opens(page, "network-unheard")
-    declare(hub.services, AARE)
+    report_status(hub.services, AARE)
     hub.opens(page, "network-ready", says="Its 2 hospitals are ready")
     hub.opens(page, "network-member", node=BIRS)
-    declare(hub.services, AARE, days_left=9)
+    report_status(hub.services, AARE, days_left=9)
     hub.opens(page, "network-certificate", says="collegium node renew")
     hub.opens("/", "decisions", "resting", node=AARE, says="Renew the certificate of your server")
-    declare(hub.services, AARE, "model_missing", days_left=9)
+    report_status(hub.services, AARE, "model_missing", days_left=9)
     hub.opens(page, "network-site", says="1 of its 2 hospitals needs attention")
     hub.opens("/networks", "networks", "networks-ailing")
     hub.opens("/", "resting", "problems", says="2 things are degraded")
@@ -180,9 +180,9 @@ def test_how_a_network_is(story: Story, hub: Hub) -> None:
     hub.opens(page, "network-silent")
 
 
-def test_a_task_from_its_approvals_to_its_end(story: Story, hub: Hub) -> None:
+def test_a_task_from_its_approvals_to_its_end(story: Scenario, hub: Hub) -> None:
     story.found(approved=(AARE, CASSARATE), not_before_unix_s=story.time_unix_s + 600, pool=TOKEN)
-    task_template(story)
+    add_task_template(story)
     hub.opens("/tasks/new", "draft")
     hub.opens("/tasks", "tasks-waiting")
     hub.opens("/tasks/1", "task-waiting", says="2 more networks have to take part")
@@ -220,14 +220,14 @@ def test_a_task_from_its_approvals_to_its_end(story: Story, hub: Hub) -> None:
 
 
 @pytest.mark.parametrize(("rounds", "lead"), [(1, "task-finished"), (2, "task-expired")])
-def test_a_task_that_ends_by_itself(story: Story, hub: Hub, rounds: int, lead: str) -> None:
+def test_a_task_that_ends_by_itself(story: Scenario, hub: Hub, rounds: int, lead: str) -> None:
     story.found(rounds=rounds)
     story.play_round(1)
     story.happen(events.TaskEnded(TASK, story.time_unix_s))
     hub.opens("/tasks/1", lead)
 
 
-def test_a_task_whose_first_adapter_was_not_measured(story: Story, hub: Hub) -> None:
+def test_a_task_whose_first_adapter_was_not_measured(story: Scenario, hub: Hub) -> None:
     story.found()
     for number in (1, 2):
         story.play_round(number)
@@ -235,7 +235,7 @@ def test_a_task_whose_first_adapter_was_not_measured(story: Story, hub: Hub) -> 
     hub.opens("/tasks/1", "task-measured", "task-running", says="after round 1 it got 20.0 %")
 
 
-def test_a_round_says_why_points_were_lost(story: Story, hub: Hub) -> None:
+def test_a_round_says_why_points_were_lost(story: Scenario, hub: Hub) -> None:
     story.found()
     story.play_round(1)
     story.play_round(2, POISONED)
@@ -243,7 +243,7 @@ def test_a_round_says_why_points_were_lost(story: Story, hub: Hub) -> None:
     assert ["loses points" in page for page in pages] == [False, True]
 
 
-def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
+def test_rounds_and_their_models(story: Scenario, hub: Hub) -> None:
     def round_opens(number: int, *wanted: str, says: str = "") -> None:
         hub.opens(f"/tasks/1/rounds/{number}", *wanted, says=says)
 
@@ -301,7 +301,7 @@ def test_rounds_and_their_models(story: Story, hub: Hub) -> None:
     round_opens(9, "round-aborted")
 
 
-def test_a_fault_without_money(story: Story, hub: Hub) -> None:
+def test_a_fault_without_money(story: Scenario, hub: Hub) -> None:
     story.found()
     story.play_round(1, WITHOUT_BIRS)
     hub.opens(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-free", says="It is its first fault")
@@ -310,7 +310,7 @@ def test_a_fault_without_money(story: Story, hub: Hub) -> None:
     assert "eposit" not in hub.browser().get("/ledger").text
 
 
-def test_a_fine(story: Story, hub: Hub) -> None:
+def test_a_fine(story: Scenario, hub: Hub) -> None:
     story.found(pool=3000 * TOKEN)
     first, second = (f"/tasks/1/rounds/{number}/faults/{BIRS}" for number in (1, 2))
     story.play_round(1, WITHOUT_BIRS)
@@ -336,7 +336,7 @@ def test_a_fine(story: Story, hub: Hub) -> None:
     hub.opens(second, "fault-lost", says="One earlier fault")
 
 
-def test_an_order(story: Story, hub: Hub) -> None:
+def test_an_order(story: Scenario, hub: Hub) -> None:
     story.found()
     for question in ("pause", "unpause", "cancel"):
         hub.opens(f"/tasks/1/{question}", f"ask-{question}")
@@ -364,7 +364,7 @@ def test_an_order(story: Story, hub: Hub) -> None:
     hub.opens(f"/council/{other.action}", "action-expired")
 
 
-def test_a_withdrawal(story: Story, hub: Hub) -> None:
+def test_a_withdrawal(story: Scenario, hub: Hub) -> None:
     story.found()
     story.play_round(1)
     story.play_round(2, POISONED)
@@ -380,7 +380,7 @@ def test_a_withdrawal(story: Story, hub: Hub) -> None:
     assert "A court" not in hub.browser(node=BIRS).get(page).text
 
 
-def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_audit_log(story: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
     def check_anew() -> None:
         hub.services[self_check.AuditSelfCheck].restart()
         for _ in range(4):
@@ -423,7 +423,7 @@ def test_the_audit_log(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch) 
     assert "The audit log is not whole" in hub.browser().get("/").text
 
 
-def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
+def test_people_and_their_accounts(story: Scenario, hub: Hub) -> None:
     hub.opens("/settings/users", "users-none")
     hub.opens("/settings/users/new", "new-user")
     hub.opens("/account", "account-token")
@@ -437,7 +437,7 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
     with story.database.write() as unit:
         unit.add(PasskeyRecord(1, "Laptop", b"id", b"key", 0, story.time_unix_s))
     assert leads(ada.get("/account")) == ["account-passkeys"]
-    by_number = TestClient(app_over(story, public_url="https://192.0.2.1"), cookies=dict(ada.cookies))
+    by_number = TestClient(create_test_app(story, public_url="https://192.0.2.1"), cookies=dict(ada.cookies))
     assert leads(by_number.get("/account")) == ["account-impossible"]
     for end, question in (
         ("link", "link"),
@@ -457,7 +457,7 @@ def test_people_and_their_accounts(story: Story, hub: Hub) -> None:
     assert 'name="network" value="A &#34;b&#34;"' in answer.text
 
 
-def test_access_and_messages(story: Story, hub: Hub) -> None:
+def test_access_and_messages(story: Scenario, hub: Hub) -> None:
     hub.opens("/settings/access/new", "new-access")
     hub.sends("/settings/access/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S)
     hub.opens("/settings/access", "access")
@@ -479,7 +479,7 @@ def test_access_and_messages(story: Story, hub: Hub) -> None:
     hub.sends("/settings/messages/1/removal", "messages-none")
 
 
-def test_what_goes_wrong(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_what_goes_wrong(story: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     hub.opens("/tasks/7", "problem-missing")
     hub.opens("/audit", "problem-forbidden", node=AARE)
     hub.sends("/tasks/new", "problem-other", step="none")
@@ -487,7 +487,7 @@ def test_what_goes_wrong(story: Story, hub: Hub, monkeypatch: pytest.MonkeyPatch
     story.time_unix_s += FRESH_S
     for path in ("/settings/users/new", "/settings/access/new"):
         assert leads(old.post(path, data={"name": "Eve", "role": "admin"})) == ["problem-stale"]
-    hasty = browser_of(story, app_over(story, limits=Limits(requests="1/minute")), "auditor")
+    hasty = signed_in_client(story, create_test_app(story, limits=Limits(requests="1/minute")), "auditor")
     assert [leads(hasty.get("/tasks")) for _ in range(2)] == [["tasks-none"], ["problem-busy"]]
     monkeypatch.setattr(assets, "MODULES_FOLDER", tmp_path)
     hub.opens("/", "problem-away", says="libraries are missing")

@@ -22,7 +22,7 @@ from contracts.protocol.terms import DAY_S
 from orchestrator import dashboard
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.dashboard import assets, live
-from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, language_of, words_in
+from orchestrator.dashboard.translator import LANGUAGES, TEXTS_FOLDER, get_translator, negotiate_language
 from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.sessions import SessionService
@@ -42,13 +42,13 @@ from tests.support.dashboard_scenario import (
     NAMES,
     SPEC,
     TASK,
-    Story,
-    app_over,
-    browser_of,
+    Scenario,
+    create_test_app,
     digest,
-    words,
+    signed_in_client,
+    visible_text,
 )
-from tests.support.dashboard_showcase import PAGES, operator_of, task_template, tell
+from tests.support.dashboard_showcase import PAGES, add_task_template, operator_principal, populate_showcase
 from tests.support.databases import statements
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, task_spec
 from tests.support.postgresql_pool import DatabasePool
@@ -62,21 +62,21 @@ TEMPLATES = TEXTS_FOLDER.with_name("templates")
 
 @dataclass
 class Showcase:
-    story: Story
+    story: Scenario
     app: FastAPI
     action: str
 
     def browser(self, role: Role, node: str = BIRS) -> TestClient:
-        return browser_of(self.story, self.app, role, node if role == "operator" else None)
+        return signed_in_client(self.story, self.app, role, node if role == "operator" else None)
 
     def pages(self) -> Iterator[tuple[str, TestClient, str]]:
         browsers = {role: self.browser(role) for role in {each.role for each in PAGES}}
         return ((each.name, browsers[each.role], each.path.format(action=self.action)) for each in PAGES)
 
 
-def told(story: Story) -> Showcase:
-    app = app_over(story)
-    return Showcase(story, app, tell(story, app))
+def told(story: Scenario) -> Showcase:
+    app = create_test_app(story)
+    return Showcase(story, app, populate_showcase(story, app))
 
 
 @pytest.fixture(scope="module")
@@ -84,15 +84,15 @@ def showcase(tmp_path_factory: pytest.TempPathFactory, postgresql_pool: Database
     """Only to be read. On PostgreSQL: all other tests of the dashboard are on SQLite."""
     server = postgresql_pool.server
     name = server.create_database(postgresql_pool.template)
-    story = Story(tmp_path_factory.mktemp("showcase"), server.url(name))
+    story = Scenario(tmp_path_factory.mktemp("showcase"), server.url(name))
     yield told(story)
     story.database.close()
     server.drop_database(name)
 
 
 @pytest.fixture
-def browser(story: Story) -> TestClient:
-    return browser_of(story, app_over(story), "admin")
+def browser(story: Scenario) -> TestClient:
+    return signed_in_client(story, create_test_app(story), "admin")
 
 
 def test_every_page_is_cheap_plain_and_without_inline_code(showcase: Showcase) -> None:
@@ -104,7 +104,7 @@ def test_every_page_is_cheap_plain_and_without_inline_code(showcase: Showcase) -
         assert "unsafe" not in answer.headers["content-security-policy"]
         assert not re.search(r"<script(?![^>]*src=)|<style|\sstyle=|\son[a-z]+=", answer.text), name
         unfolded = re.sub(r"<details.*?</details>|<code>.*?</code>", "", answer.text, flags=re.DOTALL)
-        assert not JARGON.findall(words(unfolded)), name
+        assert not JARGON.findall(visible_text(unfolded)), name
 
 
 @pytest.mark.parametrize("role", ["admin", "auditor", "operator"])
@@ -167,7 +167,7 @@ def test_who_signs_in_by_a_nodes_key_is_called_by_the_network(showcase: Showcase
     story, browser = showcase.story, showcase.browser("admin")
     operator = Principal(f"operator of {BIRS}", "operator", 1 << 40, BIRS)
     browser.cookies.set("collegium_session", SessionService(story.database, story).open(operator))
-    assert f"The key of {NAMES[BIRS]}" in words(browser.get("/").text)
+    assert f"The key of {NAMES[BIRS]}" in visible_text(browser.get("/").text)
 
 
 def test_the_first_page_and_the_api_say_the_same(showcase: Showcase) -> None:
@@ -199,7 +199,7 @@ def test_the_log_is_searched(showcase: Showcase, query: str, count: int) -> None
     assert numbers == sorted(numbers, key=int, reverse=True)
 
 
-def test_nothing_from_outside_becomes_markup(story: Story) -> None:
+def test_nothing_from_outside_becomes_markup(story: Scenario) -> None:
     hostile = "<i x='\">{ $n }"
     showcase = told(story)
     with story.database.write() as unit:
@@ -208,14 +208,14 @@ def test_nothing_from_outside_becomes_markup(story: Story) -> None:
         unit[SpecRepository].upsert(SPEC.digest, hostile)
         unit.add(AlertRecord("disk", hostile))
     comments, said = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
-    comments.decline(operator_of(BIRS), 2, BIRS, said)
-    comments.comment_on_fault(operator_of(BIRS), "explained", (TASK, 3, BIRS), said)
+    comments.decline(operator_principal(BIRS), 2, BIRS, said)
+    comments.comment_on_fault(operator_principal(BIRS), "explained", (TASK, 3, BIRS), said)
     pages = [browser.get(path).text for _, browser, path in showcase.pages()]
     assert not any("<i x" in each or "x='\"" in each for each in pages)
-    assert sum(hostile in words(each) for each in pages) > 15
+    assert sum(hostile in visible_text(each) for each in pages) > 15
 
 
-def test_no_page_names_an_update_before_its_seal_is_opened(story: Story, browser: TestClient) -> None:
+def test_no_page_names_an_update_before_its_seal_is_opened(story: Scenario, browser: TestClient) -> None:
     story.found()
     story.request(1)
     story.draw(1)
@@ -226,15 +226,15 @@ def test_no_page_names_an_update_before_its_seal_is_opened(story: Story, browser
     assert secret in browser.get("/tasks/1/rounds/1").text
 
 
-def test_a_file_is_given_only_when_the_chain_names_it(story: Story) -> None:
+def test_a_file_is_given_only_when_the_chain_names_it(story: Scenario) -> None:
     story.found()
     story.artifacts.put(sealed := sha256_digest(b"sealed"), [b"sealed"])
-    browser = browser_of(story, app_over(story), "operator", BIRS)
+    browser = signed_in_client(story, create_test_app(story), "operator", BIRS)
     assert browser.get(f"/files/{sealed}/adapter.safetensors").status_code == 403
     assert browser.get(f"/files/{SPEC.digest}/task.json").content == SPEC.canonical_bytes()
 
 
-def test_another_model_is_not_taken_for_the_federated_one(story: Story, browser: TestClient) -> None:
+def test_another_model_is_not_taken_for_the_federated_one(story: Scenario, browser: TestClient) -> None:
     story.found()
     story.play_round(1)
     story.evaluate(1, 270, name="alone", digest=digest("a network alone"))
@@ -243,33 +243,33 @@ def test_another_model_is_not_taken_for_the_federated_one(story: Story, browser:
     assert "50.0" in browser.get("/tasks").text
 
 
-def test_what_holds_a_round_up_is_said(story: Story, browser: TestClient) -> None:
+def test_what_holds_a_round_up_is_said(story: Scenario, browser: TestClient) -> None:
     story.found()
     story.request(1)
     story.draw(1)
     with story.database.write() as unit:
         unit.add(AbsenceNote(TASK, 1, Phase.TRAINING, DOUBS, "policy_refused", story.time_unix_s))
         unit.add(FlowerRunRecord(TASK, 1, story.time_unix_s, "out of memory", status="failed"))
-    assert "own rules do not allow this work" in words(browser.get("/tasks/1/rounds/1").text)
-    assert "has stopped The hub starts it again. out of memory" in words(browser.get("/").text)
+    assert "own rules do not allow this work" in visible_text(browser.get("/tasks/1/rounds/1").text)
+    assert "has stopped The hub starts it again. out of memory" in visible_text(browser.get("/").text)
     with story.database.write() as unit:
         unit.add(FlowerRunRecord(TASK, 1, story.time_unix_s, status="running"))
     story.time_unix_s += 700
-    said = words(browser.get("/").text)
+    said = visible_text(browser.get("/").text)
     assert ("out of memory" in said, "is overdue" in said, "hears nothing" in said) == (False, True, True)
 
 
-def test_sisters_share_a_seat_and_a_newcomer_waits_for_its_own(story: Story, browser: TestClient) -> None:
+def test_sisters_share_a_seat_and_a_newcomer_waits_for_its_own(story: Scenario, browser: TestClient) -> None:
     story.found(approved=(AARE, BIRS, CASSARATE))
     for node, group in (("0x" + "55" * 20, 1), ("0x" + "66" * 20, 6)):
         story.happen(events.NodeAdmitted(node, node, group, story.time_unix_s))
         story.approve(node)
-    assert "One more network has to take part" in words(browser.get("/tasks/1").text)
+    assert "One more network has to take part" in visible_text(browser.get("/tasks/1").text)
     story.happen(after_s=3600)
-    assert "The next round begins by itself" in words(browser.get("/tasks/1").text)
+    assert "The next round begins by itself" in visible_text(browser.get("/tasks/1").text)
 
 
-def test_older_rounds_are_on_older_pages_each_once(story: Story, browser: TestClient) -> None:
+def test_older_rounds_are_on_older_pages_each_once(story: Scenario, browser: TestClient) -> None:
     story.found(rounds=30)
     with story.at_once():
         for number in range(1, 24):
@@ -280,25 +280,29 @@ def test_older_rounds_are_on_older_pages_each_once(story: Story, browser: TestCl
     assert list(map(int, re.findall(r'id="round-(\d+)"', first + older))) == list(range(23, 0, -1))
 
 
-def test_a_refused_form_keeps_what_was_typed_and_is_in_the_log(story: Story, browser: TestClient) -> None:
+def test_a_refused_form_keeps_what_was_typed_and_is_in_the_log(story: Scenario, browser: TestClient) -> None:
     answer = browser.post("/networks/invite", data={"network": "Zürich\0"})
     assert answer.status_code == 422
     assert re.search(r'value="Zürich.?"[^>]*aria-invalid="true"', answer.text)
-    assert "Invited a network an-admin" in words(browser.get("/audit?outcome=refused").text)
+    assert "Invited a network an-admin" in visible_text(browser.get("/audit?outcome=refused").text)
 
 
-def test_the_log_says_what_a_form_was_about_and_not_what_it_claims(story: Story, browser: TestClient) -> None:
+def test_the_log_says_what_a_form_was_about_and_not_what_it_claims(
+    story: Scenario, browser: TestClient
+) -> None:
     story.found()
     story.play_round(1)
     body = json.dumps({"task": 2, "round": 7, "node": DOUBS, "x": "&task=1&first_round=1&records=1&"})
     assert (
-        browser_of(story, app_over(story), "operator", BIRS).post("/withdrawals/new", content=body).is_success
+        signed_in_client(story, create_test_app(story), "operator", BIRS)
+        .post("/withdrawals/new", content=body)
+        .is_success
     )
-    said = words(browser.get("/audit").text)
+    said = visible_text(browser.get("/audit").text)
     assert "Reported a withdrawn consent an-operator Operator discharge-codes Birs Hospitals" in said
 
 
-def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: TestClient) -> None:
+def test_a_draft_goes_back_to_the_step_with_its_fault(story: Scenario, browser: TestClient) -> None:
     def send(step: str, draft: object, go: str = "next", **fields: object) -> str:
         answer = browser.post(
             "/tasks/new", data={"step": step, "go": go, "draft": json.dumps(draft), **fields}
@@ -307,7 +311,7 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: Tes
         return answer.text
 
     story.found()
-    task_template(story, template := task_spec())
+    add_task_template(story, template := task_spec())
     for data in (template.canonical_bytes(), INITIAL_ADAPTER):
         story.artifacts.put(sha256_digest(data), [data])
     good = {
@@ -333,7 +337,7 @@ def test_a_draft_goes_back_to_the_step_with_its_fault(story: Story, browser: Tes
 @pytest.mark.parametrize(
     "path", ["/tasks/0", "/tasks/x", "/tasks/1/rounds/1", "/audit?text=%00", "/networks/0x1"]
 )
-def test_what_does_not_exist_is_a_page_that_says_so(story: Story, browser: TestClient, path: str) -> None:
+def test_what_does_not_exist_is_a_page_that_says_so(story: Scenario, browser: TestClient, path: str) -> None:
     story.found()
     answer = browser.get(path)
     assert (answer.status_code, "There is nothing here" in answer.text) == (404, True)
@@ -382,7 +386,7 @@ def test_templates_have_no_words_of_their_own_and_no_text_is_left_over() -> None
     ],
 )
 def test_the_browser_chooses_the_language(header: str, language: str) -> None:
-    assert language_of(header) == language
+    assert negotiate_language(header) == language
 
 
 def test_numbers_are_written_as_the_reader_writes_them() -> None:
@@ -394,7 +398,7 @@ def test_numbers_are_written_as_the_reader_writes_them() -> None:
             t.size(6_553_700),
             t.duration(DAY_S + 3_659),
         ]
-        for t in map(words_in, LANGUAGES)
+        for t in map(get_translator, LANGUAGES)
     ]
     assert [[text.replace("\u00a0", " ") for text in each] for each in shown] == [
         ["1,250.99", "−2.210", "0.0", "6.6 MB", "1 day 1 h"],
@@ -438,14 +442,14 @@ def test_only_known_files_are_served(browser: TestClient) -> None:
 
 @pytest.mark.parametrize(("is_allowed", "said"), [(True, ["data: changed\n\n"]), (False, [])])
 def test_the_stream_tells_of_a_burst_once_and_ends_with_the_session(
-    story: Story, is_allowed: bool, said: list[str]
+    story: Scenario, is_allowed: bool, said: list[str]
 ) -> None:
     story.found()
 
     async def follow() -> list[str]:
         reader = Principal("reader", "auditor", 1 << 40, token=1)
         feed = EventFeed(story.database, lambda principals: principals if is_allowed else ())
-        lines = live.changes(feed.follow(0, reader))
+        lines = live.stream_changes(feed.follow(0, reader))
         assert "retry:" in await anext(lines)
         async with asyncio.timeout(30):
             return [line for line in [await anext(lines, "")] if line]

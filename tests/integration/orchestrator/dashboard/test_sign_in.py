@@ -16,22 +16,22 @@ from typer.testing import CliRunner
 from collegium.cli.main import app as collegium
 from contracts.api.identity import Role
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.dashboard.html_route import BACK_COOKIE, COOKIE
+from orchestrator.dashboard.html_route import RETURN_COOKIE, SESSION_COOKIE
 from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from tests.support.dashboard_scenario import Story, app_over
+from tests.support.dashboard_scenario import Scenario, create_test_app
 from tests.support.orchestrator_double_rig import confirm_link
 
 ORIGIN = "http://hub.test"
 
 
 @pytest.fixture
-def browser(story: Story) -> TestClient:
-    return TestClient(app_over(story), base_url=ORIGIN, follow_redirects=False)
+def browser(story: Scenario) -> TestClient:
+    return TestClient(create_test_app(story), base_url=ORIGIN, follow_redirects=False)
 
 
-def _token(story: Story, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
+def _token(story: Scenario, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
     return TokenService(story.database, story).issue(role, f"an-{role}", expires_unix_s)
 
 
@@ -44,7 +44,7 @@ def _first_page(browser: TestClient) -> httpx.Response:
 
 
 @pytest.mark.parametrize("role", ["auditor", "admin"])
-def test_a_token_opens_a_session(story: Story, browser: TestClient, role: Role) -> None:
+def test_a_token_opens_a_session(story: Scenario, browser: TestClient, role: Role) -> None:
     token = _token(story, role)
     answer = _sign_in(browser, token)
     assert (answer.status_code, answer.headers["location"]) == (303, "/")
@@ -55,8 +55,8 @@ def test_a_token_opens_a_session(story: Story, browser: TestClient, role: Role) 
     assert _first_page(browser).status_code == 200
 
 
-def test_the_cookie_is_secure_over_tls(story: Story) -> None:
-    browser = TestClient(app_over(story), base_url="https://hub.test", follow_redirects=False)
+def test_the_cookie_is_secure_over_tls(story: Scenario) -> None:
+    browser = TestClient(create_test_app(story), base_url="https://hub.test", follow_redirects=False)
     answer = _sign_in(browser, _token(story), "https://hub.test")
     assert "; secure" in answer.headers["set-cookie"].lower()
 
@@ -70,7 +70,7 @@ def test_a_wrong_token_opens_nothing(browser: TestClient, token: str) -> None:
     assert token == "" or token not in answer.text
 
 
-def test_a_coordinator_may_not_look(story: Story, browser: TestClient) -> None:
+def test_a_coordinator_may_not_look(story: Scenario, browser: TestClient) -> None:
     answer = _sign_in(browser, _token(story, "coordinator"))
     assert answer.status_code == 401
     assert "admin or operator or auditor" in answer.text
@@ -88,10 +88,10 @@ def test_a_coordinator_may_not_look(story: Story, browser: TestClient) -> None:
         "//hub.test",
     ],
 )
-def test_a_form_of_another_site_is_refused(story: Story, browser: TestClient, origin: str | None) -> None:
+def test_a_form_of_another_site_is_refused(story: Scenario, browser: TestClient, origin: str | None) -> None:
     token = _token(story)
     assert _sign_in(browser, token, origin).status_code == 403
-    assert COOKIE not in browser.cookies
+    assert SESSION_COOKIE not in browser.cookies
     assert _sign_in(browser, token).status_code == 303
     assert browser.post("/logout", headers={"origin": origin} if origin else {}).status_code == 403
     assert _first_page(browser).status_code == 200
@@ -102,7 +102,7 @@ def test_an_oversized_form_is_refused(browser: TestClient) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/ledger", "/tasks/1", "/audit/log.jsonl", "/stream"])
-def test_nothing_is_shown_without_a_session(story: Story, browser: TestClient, path: str) -> None:
+def test_nothing_is_shown_without_a_session(story: Scenario, browser: TestClient, path: str) -> None:
     story.found()
     to_a_page = browser.get(path, headers={"accept": "text/html"})
     assert (to_a_page.status_code, to_a_page.headers["location"]) == (303, "/login")
@@ -121,24 +121,24 @@ def test_nothing_is_shown_without_a_session(story: Story, browser: TestClient, p
     ],
 )
 def test_after_signing_in_comes_the_page_that_was_wanted(
-    story: Story, browser: TestClient, wanted: str, back: str
+    story: Scenario, browser: TestClient, wanted: str, back: str
 ) -> None:
     if wanted == back:
         browser.get(wanted, headers={"accept": "text/html"})
     else:
-        browser.cookies.set(BACK_COOKIE, wanted)
+        browser.cookies.set(RETURN_COOKIE, wanted)
     assert _sign_in(browser, _token(story)).headers["location"] == back
 
 
-def test_signing_out_ends_the_session_at_the_server(story: Story, browser: TestClient) -> None:
+def test_signing_out_ends_the_session_at_the_server(story: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(story))
-    secret = browser.cookies[COOKIE]
+    secret = browser.cookies[SESSION_COOKIE]
     assert browser.post("/logout", headers={"origin": ORIGIN}).headers["location"] == "/login"
-    browser.cookies.set(COOKIE, secret)
+    browser.cookies.set(SESSION_COOKIE, secret)
     assert _first_page(browser).status_code == 303
 
 
-def test_a_session_ends_with_its_time(story: Story, browser: TestClient) -> None:
+def test_a_session_ends_with_its_time(story: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(story))
     story.time_unix_s += SESSION_S - 1
     assert _first_page(browser).status_code == 200
@@ -146,20 +146,20 @@ def test_a_session_ends_with_its_time(story: Story, browser: TestClient) -> None
     assert _first_page(browser).status_code == 303
 
 
-def test_a_session_never_outlives_its_token(story: Story, browser: TestClient) -> None:
+def test_a_session_never_outlives_its_token(story: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
     story.time_unix_s += 60
     assert _first_page(browser).status_code == 303
 
 
-def test_forgetting_a_tokens_name_ends_its_sessions(story: Story, browser: TestClient) -> None:
+def test_forgetting_a_tokens_name_ends_its_sessions(story: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(story))
     with story.database.write() as unit:
         unit.execute(delete(TokenRecord).filter_by(name="an-auditor"))
     assert _first_page(browser).status_code == 303
 
 
-def test_replacing_a_token_ends_its_sessions(story: Story, browser: TestClient) -> None:
+def test_replacing_a_token_ends_its_sessions(story: Scenario, browser: TestClient) -> None:
     tokens = TokenService(story.database, story)
     token = _token(story)
     holder = tokens.authenticate(token)
@@ -171,9 +171,9 @@ def test_replacing_a_token_ends_its_sessions(story: Story, browser: TestClient) 
     assert _first_page(browser).status_code == 303
 
 
-def test_a_cookie_is_not_an_api_token(story: Story, browser: TestClient) -> None:
+def test_a_cookie_is_not_an_api_token(story: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(story, "admin"))
-    secret = browser.cookies[COOKIE]
+    secret = browser.cookies[SESSION_COOKIE]
     assert TokenService(story.database, story).authenticate(secret) is None
     assert browser.get("/v1/tasks", headers={"authorization": f"Bearer {secret}"}).status_code == 401
 
@@ -186,7 +186,7 @@ def _ticket_url(browser: TestClient, token: str) -> str:
     return url
 
 
-def test_a_link_signs_in_once(story: Story, browser: TestClient) -> None:
+def test_a_link_signs_in_once(story: Scenario, browser: TestClient) -> None:
     url = _ticket_url(browser, _token(story))
     assert confirm_link(browser, url).status_code == 303
     assert _first_page(browser).status_code == 200
@@ -196,7 +196,7 @@ def test_a_link_signs_in_once(story: Story, browser: TestClient) -> None:
         assert "set-cookie" not in again.headers
 
 
-def test_a_link_expires(story: Story, browser: TestClient) -> None:
+def test_a_link_expires(story: Scenario, browser: TestClient) -> None:
     url = _ticket_url(browser, _token(story))
     story.time_unix_s += TICKET_S
     assert browser.get(url).status_code == confirm_link(browser, url).status_code == 401
@@ -204,7 +204,7 @@ def test_a_link_expires(story: Story, browser: TestClient) -> None:
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_opening_a_link_neither_consumes_it_nor_signs_in(
-    story: Story, browser: TestClient, method: str
+    story: Scenario, browser: TestClient, method: str
 ) -> None:
     url = _ticket_url(browser, _token(story))
     response = browser.request(method, url, headers={"origin": ORIGIN})
@@ -214,21 +214,23 @@ def test_opening_a_link_neither_consumes_it_nor_signs_in(
 
 
 @pytest.mark.parametrize("origin", [None, "null", "http://evil.test", "http://hub.test.evil.test"])
-def test_another_site_cannot_replace_a_session(story: Story, browser: TestClient, origin: str | None) -> None:
+def test_another_site_cannot_replace_a_session(
+    story: Scenario, browser: TestClient, origin: str | None
+) -> None:
     _sign_in(browser, _token(story, "admin"))
-    cookie, url = browser.cookies[COOKIE], _ticket_url(browser, _token(story))
+    cookie, url = browser.cookies[SESSION_COOKIE], _ticket_url(browser, _token(story))
     browser.get(url)
     form = {"ticket": url.partition("=")[2]}
     assert (
         browser.post("/login/link", data=form, headers={"origin": origin} if origin else {}).status_code
         == 403
     )
-    assert browser.cookies[COOKIE] == cookie
+    assert browser.cookies[SESSION_COOKIE] == cookie
     assert confirm_link(browser, url).status_code == 303
 
 
 def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
-    story: Story, browser: TestClient
+    story: Scenario, browser: TestClient
 ) -> None:
     url = _ticket_url(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
     ticket = urlsplit(url).query.partition("=")[2]
@@ -239,7 +241,7 @@ def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
 
 
 def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
-    story: Story, browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    story: Scenario, browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("COLLEGIUM_TOKEN_FILE", raising=False)
     order = ["dashboard-link", "--url", ORIGIN, "--json"]
@@ -256,7 +258,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
     story.time_unix_s = int(time.time())
     assert confirm_link(browser, link["url"]).status_code == 303
-    session = browser.app.state.services[SessionService].authenticate(browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = browser.app.state.services[SessionService].authenticate(browser.cookies[SESSION_COOKIE])  # type: ignore[attr-defined]
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
     assert browser.get(link["url"]).status_code == 401, "it works once"
@@ -272,13 +274,13 @@ def test_a_link_needs_a_token(browser: TestClient, authorization: str) -> None:
     assert answer.json()["code"] == "unauthenticated"
 
 
-def test_a_coordinator_gets_no_link(story: Story, browser: TestClient) -> None:
+def test_a_coordinator_gets_no_link(story: Scenario, browser: TestClient) -> None:
     token = _token(story, "coordinator")
     answer = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
     assert (answer.status_code, answer.json()["code"]) == (403, "not_allowed")
 
 
-def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Story) -> None:
+def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Scenario) -> None:
     sessions = SessionService(story.database, story)
     holder = TokenService(story.database, story).authenticate(_token(story))
     assert holder is not None

@@ -23,7 +23,7 @@ from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import OrchestratorError, UnauthenticatedError, UnavailableError
-from orchestrator.dashboard.html_route import COOKIE
+from orchestrator.dashboard.html_route import SESSION_COOKIE
 from orchestrator.dashboard.single_sign_on import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.sessions import SessionService
@@ -109,8 +109,8 @@ def test_an_admin_signs_in_and_out(hub: Hub) -> None:
     assert answer.status_code == 200, answer.text
     assert "lead-signed-in" in answer.text
     cookies = {each.split("=")[0]: each.lower() for each in answer.headers.get_list("set-cookie")}
-    assert "samesite=strict" in cookies[COOKIE]
-    assert "httponly" in cookies[COOKIE]
+    assert "samesite=strict" in cookies[SESSION_COOKIE]
+    assert "httponly" in cookies[SESSION_COOKIE]
     assert ATTEMPT_COOKIE not in hub.browser.cookies
     assert hub.shown().status_code == 200
     assert "ada (SSO)" in hub.shown().text
@@ -120,7 +120,7 @@ def test_an_admin_signs_in_and_out(hub: Hub) -> None:
 
 def test_an_operator_is_bound_to_its_node(hub: Hub) -> None:
     assert come_back(hub, sign_in_at_provider(hub.begin(), "olga")).status_code == 200
-    session = hub.browser.app.state.services[SessionService].authenticate(hub.browser.cookies[COOKIE])  # type: ignore[attr-defined]
+    session = hub.browser.app.state.services[SessionService].authenticate(hub.browser.cookies[SESSION_COOKIE])  # type: ignore[attr-defined]
     assert (session.role, session.node) == ("operator", NODE)
 
 
@@ -128,7 +128,7 @@ def test_somebody_without_a_group_gets_no_role(hub: Hub) -> None:
     answer = come_back(hub, sign_in_at_provider(hub.begin(), "carl"))
     assert answer.status_code == 401
     assert "no role" in answer.text
-    assert COOKIE not in hub.browser.cookies
+    assert SESSION_COOKIE not in hub.browser.cookies
 
 
 def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None:
@@ -176,7 +176,7 @@ def test_the_way_back_needs_the_browser_that_began(hub: Hub) -> None:
 def test_a_way_back_with_nonsense_is_refused(hub: Hub, query: str) -> None:
     hub.begin()
     assert hub.browser.get("/login/sso/done" + query).status_code in (401, 404)
-    assert COOKIE not in hub.browser.cookies
+    assert SESSION_COOKIE not in hub.browser.cookies
 
 
 def test_nobody_is_sent_elsewhere(hub: Hub) -> None:
