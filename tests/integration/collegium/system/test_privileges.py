@@ -382,7 +382,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
 
     assert set(exempt("", get_command(app))) == {
         *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file")),
-        *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "at")),
+        *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
         *("local file", "local folder", "projection scratch"),
     }
 

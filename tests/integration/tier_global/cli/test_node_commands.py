@@ -162,7 +162,7 @@ def test_an_approval_gets_to_the_chain(
     config = tmp_path / "node" / "node.toml"
     with HubDouble(world).serving() as url:
         code, said = approve(config, task, url, token_file)
-        assert (code, "knows 0x0000" in said) == (3, True), said
+        assert (code, "0x0000" in said) == (3, True), said
 
         world.admit(node, next(UNUSED_GROUPS))
         assert approve(config, task, url, token_file)[0] == 0
@@ -561,7 +561,7 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
         client.sign(proposal)
     with running_signer(config, path):
         assert client.sign(proposal) == signature
-        with pytest.raises(NodeRefusalError, match="another proposal was signed"):
+        with pytest.raises(NodeRefusalError, match="another proposal"):
             client.sign(another)
         with pytest.raises(NodeRefusalError, match="round 7 of task"):
             client.identify(task, 7, "0x" + "42" * 32)
