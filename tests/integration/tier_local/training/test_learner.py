@@ -177,7 +177,7 @@ def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        ({"layers_to_transform": (4,)}, "adapts block 4, the base model has 4"),
+        ({"layers_to_transform": (4,)}, "only 4 blocks"),
         ({"target_modules": ("nothing",)}, "no linear layer 'nothing'; available: down_proj, gate_proj"),
     ],
 )

@@ -110,7 +110,7 @@ def test_a_name_stands_for_one_model(tmp_path: Path) -> None:
     source = model_cache.resolve_source(str(tmp_path / "1" / "my model"), tmp_path / "cache")
     assert str(source) == "folder:my-model"
     assert model_cache.resolve_source(str(tmp_path / "1" / "my model"), tmp_path / "cache") == source
-    with pytest.raises(InvalidInputError, match="folder:my-model is another model"):
+    with pytest.raises(InvalidInputError, match="folder:my-model already names"):
         model_cache.resolve_source(str(tmp_path / "2" / "my model"), tmp_path / "cache")
 
 
