@@ -38,7 +38,7 @@ Route = TypeVar("Route", bound=Callable[..., Any])
 
 @dataclass(frozen=True)
 class PageContext:
-    """In templates it is ``visit``."""
+    """In templates it is ``ctx``."""
 
     request: Request
     services: Services
@@ -55,33 +55,35 @@ class PageContext:
         return permissions.may(self.session, operation)
 
     @contextmanager
-    def reading(self) -> Iterator[Consortium]:
+    def read_consortium(self) -> Iterator[Consortium]:
         """One consistent state, for as long as the page is made."""
         with self.services.database.read() as unit:
             yield Consortium(unit, self.services.clock)
 
-    def page(self, template: str, status: int = 200, /, **values: object) -> Response:
+    def render(self, template: str, status: int = 200, /, **values: object) -> Response:
         """A page with the navigation."""
-        return render(self.request, template, status, visit=self, **{"problem": None, **values})
+        return render(self.request, template, status, ctx=self, **{"problem": None, **values})
 
-    def number(self, field: str) -> int | None:
+    def get_int(self, field: str) -> int | None:
         """A whole number of the form, if there is one."""
         text = self.form.get(field, "")
         return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else None
 
-    def fields(self, model: type[Model], **values: object) -> Model:
+    def parse_form(self, model: type[Model], **values: object) -> Model:
         """The form's fields that the model has, and these. Raises ValidationError."""
         sent = {name: text.strip() for name, text in self.form.items() if name in model.model_fields}
         return model.model_validate(
             {name: text for name, text in sent.items() if text} | values, strict=False
         )
 
-    def take(self, template: str, do: Callable[[], Response | str], /, **values: object) -> Response:
+    def handle_form(
+        self, template: str, perform: Callable[[], Response | str], /, **values: object
+    ) -> Response:
         """Show a form, or have it done, and go where that says. One that is refused keeps what was typed."""
         if self.request.method != "POST":
-            return self.page(template, **values)
+            return self.render(template, **values)
         try:
-            done = do()
+            done = perform()
         except (
             UnprocessableError,
             NotFoundError,
@@ -90,20 +92,20 @@ class PageContext:
             ProtocolError,
             ValidationError,
         ) as error:
-            problem = Problem.of(error)
+            problem = Problem.from_error(error)
             set_refusal_reason(problem.code)
             status = error.status if isinstance(error, OrchestratorError) else 422
-            return self.page(template, status, **values, problem=problem)
+            return self.render(template, status, **values, problem=problem)
         return RedirectResponse(done, 303) if isinstance(done, str) else done
 
-    def ask(
-        self, question: str, back: str, do: Callable[[], Response | str], /, **values: object
+    def confirm(
+        self, kind: str, back: str, perform: Callable[[], Response | str], /, **values: object
     ) -> Response:
         """A page that asks before it does. Its texts are ``ask-QUESTION`` and ``lead-ask-QUESTION``."""
-        return self.take("ask", do, question=question, back=back, values=values)
+        return self.handle_form("confirm", perform, kind=kind, back=back, values=values)
 
 
-async def _visit(request: Request, services: ServicesOfApp) -> PageContext:
+async def _build_context(request: Request, services: ServicesOfApp) -> PageContext:
     session: Principal | None = request.state.session
     if session is None:
         raise UnauthenticatedError("sign in first")
@@ -113,7 +115,7 @@ async def _visit(request: Request, services: ServicesOfApp) -> PageContext:
     return PageContext(request, services, session)
 
 
-PageContextDep = Annotated[PageContext, Depends(_visit)]
+PageContextDep = Annotated[PageContext, Depends(_build_context)]
 """Raises Unauthenticated, NotAllowedError."""
 
 

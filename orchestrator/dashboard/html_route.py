@@ -45,8 +45,8 @@ RETURN_COOKIE = "collegium_back"
 MAX_FORM_BYTES = 1 << 16
 MAX_SIGN_IN_BYTES = 1 << 13
 _MAX_FIELDS = 400
-_OWN_ADDRESS = re.compile(r"/(?!login)[a-z][\w/\-]{0,200}(\?[\w=&%.\-]{0,300})?", re.ASCII)
-_READING = ("GET", "HEAD")
+_RETURN_PATH = re.compile(r"/(?!login)[a-z][\w/\-]{0,200}(\?[\w=&%.\-]{0,300})?", re.ASCII)
+_SAFE_METHODS = ("GET", "HEAD")
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -66,7 +66,7 @@ class Problem:
     """Of a check number, those that differ."""
 
     @classmethod
-    def of(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
+    def from_error(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
         """What is said of an error."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
@@ -82,36 +82,38 @@ class HtmlRoute(APIRoute):
     Whoever has a session is counted and served as by the API; strangers take turns.
     """
 
-    strangers_work: AnonymousWork = "request"
+    anonymous_work: AnonymousWork = "request"
     """What it takes to answer a stranger."""
 
     def get_route_handler(self) -> Handler:
         """The endpoint's handler with errors turned to pages and the headers added."""
         inner = super().get_route_handler()
-        work = self.strangers_work
+        work = self.anonymous_work
 
         async def handle(request: Request) -> Response:
             services = get_services(request)
             try:
                 _require_own_origin(request)
                 # Before the turn, so that nobody holds one up with a form that trickles.
-                request.state.form = await _form(request)
-                session = request.state.session = await _session(request, services)
-                place = _place(request, services, session, work)
+                request.state.form = await _read_form(request)
+                session = request.state.session = await _load_session(request, services)
+                place = _get_slot(request, services, session, work)
                 response = await run_in_slot(request.scope, place, partial(inner, request))
             except UnauthenticatedError:
-                response = _to_sign_in(request)
+                response = _sign_in_response(request)
             except RequestValidationError:
-                response = _problem_page(request, NotFoundError("the address is not one of ours"))
+                response = _error_page(
+                    request, NotFoundError("the URL has an invalid path or query parameter")
+                )
             except OrchestratorError as error:
-                response = _problem_page(request, error)
+                response = _error_page(request, error)
             response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
             return response
 
         return handle
 
 
-def _place(
+def _get_slot(
     request: Request, services: Services, session: Principal | None, work: AnonymousWork
 ) -> AbstractAsyncContextManager[None]:
     """Where the request is answered. Raises TooManyRequestsError."""
@@ -121,18 +123,18 @@ def _place(
     return services[RequestSlots].for_principal(session)
 
 
-async def _form(request: Request) -> QueryParams:
+async def _read_form(request: Request) -> QueryParams:
     """The fields of a form. Raises TooLargeError, RequestTimeoutError."""
-    if request.method in _READING:
+    if request.method in _SAFE_METHODS:
         return QueryParams()
     is_sign_in = request.url.path.startswith("/log")
     body = await read_body(request, MAX_SIGN_IN_BYTES if is_sign_in else MAX_FORM_BYTES)
     if body.count(b"&") >= _MAX_FIELDS:
-        raise TooLargeError(f"a form has at most {_MAX_FIELDS} fields")
+        raise TooLargeError(f"a form may have at most {_MAX_FIELDS} fields")
     return QueryParams(body.decode("utf-8", "replace"))
 
 
-async def _session(request: Request, services: Services) -> Principal | None:
+async def _load_session(request: Request, services: Services) -> Principal | None:
     secret = request.cookies.get(SESSION_COOKIE)
     if not secret:
         return None
@@ -144,23 +146,25 @@ async def _session(request: Request, services: Services) -> Principal | None:
 
 def _require_own_origin(request: Request) -> None:
     """Refuse what another site's page sent with our cookie; browsers name the sender with every POST."""
-    if request.method in _READING:
+    if request.method in _SAFE_METHODS:
         return
     # Not parsed: what is no address, `http://[` for one, makes Python's parser raise.
     host = request.headers.get("host", "").lower()
     if not host or request.headers.get("origin", "").lower() not in (f"https://{host}", f"http://{host}"):
-        raise NotAllowedError("this form was not sent from the dashboard's own pages")
+        raise NotAllowedError("cross-origin form submissions are not allowed; use the dashboard's own pages")
 
 
 def get_return_path(request: Request) -> str:
     """The page that somebody wanted before they were sent to sign in."""
     wanted = request.cookies.get(RETURN_COOKIE, "")
-    return wanted if _OWN_ADDRESS.fullmatch(wanted) else "/"
+    return wanted if _RETURN_PATH.fullmatch(wanted) else "/"
 
 
-def _problem_page(request: Request, error: OrchestratorError) -> Response:
+def _error_page(request: Request, error: OrchestratorError) -> Response:
     set_refusal_reason(error.code)
-    response = render(request, "problem", error.status, status=int(error.status), problem=Problem.of(error))
+    response = render(
+        request, "error", error.status, status=int(error.status), problem=Problem.from_error(error)
+    )
     if isinstance(error, TooManyRequestsError):
         response.headers["Retry-After"] = str(error.retry_after_s)
     if isinstance(error, RequestTimeoutError):
@@ -168,13 +172,13 @@ def _problem_page(request: Request, error: OrchestratorError) -> Response:
     return response
 
 
-def _to_sign_in(request: Request) -> Response:
+def _sign_in_response(request: Request) -> Response:
     if "text/html" not in request.headers.get("accept", ""):
         return Response(status_code=401)
-    if request.method not in _READING:
-        return render(request, "sign_in/kept_form", 401, fields=request.state.form.multi_items())
+    if request.method not in _SAFE_METHODS:
+        return render(request, "sign_in/resubmit", 401, fields=request.state.form.multi_items())
     response = RedirectResponse("/login", 303)
     wanted = request.url.path + (f"?{request.url.query}" if request.url.query else "")
-    if _OWN_ADDRESS.fullmatch(wanted):
+    if _RETURN_PATH.fullmatch(wanted):
         response.set_cookie(RETURN_COOKIE, wanted, max_age=600, path="/login", httponly=True, samesite="lax")
     return response

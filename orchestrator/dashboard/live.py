@@ -19,10 +19,10 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 
 @router.get("/stream", name="follow_events")
-async def follow(visit: PageContextDep) -> Response:
+async def follow(ctx: PageContextDep) -> Response:
     """Server-sent events, from now on."""
-    feed = visit.services[EventFeed]
-    batches = feed.follow(await run_in_threadpool(feed.last_event_id), visit.session)
+    feed = ctx.services[EventFeed]
+    batches = feed.follow(await run_in_threadpool(feed.last_event_id), ctx.session)
     return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
 
 

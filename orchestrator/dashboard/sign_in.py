@@ -59,10 +59,10 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
         return render_sign_in_page(request, error)
     holder = services[SessionService].authenticate(secret)
     # Who comes by a user's link has no passkey yet, or has lost it.
-    is_for_passkey = (
+    offer_passkey = (
         holder is not None and holder.user is not None and get_passkey_service(services).is_possible
     )
-    page = "/account" if is_for_passkey else get_return_path(request)
+    page = "/account" if offer_passkey else get_return_path(request)
     return _with_cookie(RedirectResponse(page, 303), request, secret)
 
 
@@ -70,7 +70,9 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
 def sign_in(request: Request, services: ServicesOfApp) -> Response:
     """A session for the token in the form."""
     try:
-        secret = services[SessionService].open(_holder(services, request.state.form.get("token", "").strip()))
+        secret = services[SessionService].open(
+            _authenticate_token(services, request.state.form.get("token", "").strip())
+        )
     except (UnauthenticatedError, NotAllowedError) as error:
         return render_sign_in_page(request, error)
     return _with_cookie(RedirectResponse(get_return_path(request), 303), request, secret)
@@ -86,7 +88,7 @@ def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
 def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
     """A session for whoever has signed it."""
     try:
-        holder = get_passkey_service(services).authenticate(request.state.form.get("answer", ""))
+        holder = get_passkey_service(services).authenticate(request.state.form.get("credential", ""))
         secret = services[SessionService].open(holder)
     except (UnauthenticatedError, NotAllowedError) as error:
         return render_sign_in_page(request, error)
@@ -122,7 +124,7 @@ def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Re
         request,
         "sign_in/login",
         200 if error is None else 401,
-        problem=None if error is None else Problem.of(error),
+        problem=None if error is None else Problem.from_error(error),
         has_provider=services[AppOptions].identity_provider is not None,
         has_passkeys=get_passkey_service(services).is_possible,
     )
@@ -130,14 +132,14 @@ def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Re
 
 def render_signed_in_page(request: Request, secret: str) -> Response:
     """A page that leads on. A redirect that began on another site would come without the strict cookie."""
-    onward = render(request, "sign_in/onward", url=get_return_path(request), lead="signed-in")
+    onward = render(request, "sign_in/redirect", url=get_return_path(request), message="signed-in")
     return _with_cookie(onward, request, secret)
 
 
-def _holder(services: Services, token: str) -> Principal:
+def _authenticate_token(services: Services, token: str) -> Principal:
     holder = services.tokens.authenticate(token)
     if holder is None:
-        raise UnauthenticatedError("this token is not known, or it has expired")
+        raise UnauthenticatedError("this API token is unknown or has expired")
     identify(holder.name, holder.role, holder.account)
     permissions.require(holder, "open_dashboard")
     return holder

@@ -30,7 +30,7 @@ _PATH = "/login/sso"
 class _ProviderRoute(HtmlRoute):
     """What asks the identity provider, which may take its time."""
 
-    strangers_work = "provider"
+    anonymous_work = "provider"
 
 
 router = APIRouter(route_class=_ProviderRoute, include_in_schema=False)
@@ -46,7 +46,7 @@ def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
     except UnavailableError as error:
         return render_sign_in_page(request, error)
     # A page, not a redirect: the policy on forms would also be applied to where a redirect leads.
-    response = render(request, "sign_in/onward", url=url, lead="to-provider")
+    response = render(request, "sign_in/redirect", url=url, message="to-provider")
     # Lax, because the browser comes back from another site; it is worth nothing without the provider's code.
     response.set_cookie(
         ATTEMPT_COOKIE,
@@ -71,7 +71,7 @@ def finish_single_sign_on(
     """A session for whoever comes back from the identity provider with what it was sent there with."""
     provider = _provider(services)
     try:
-        user = _person(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
+        user = _authenticate(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
         identify(user.name, user.role)
         response = render_signed_in_page(request, services[SessionService].open(user))
     except (UnauthenticatedError, NotAllowedError, UnavailableError) as error:
@@ -80,12 +80,12 @@ def finish_single_sign_on(
     return response
 
 
-def _person(
+def _authenticate(
     provider: "OidcProvider", secret: str, code: str, state: str, issuer: str | None, services: Services
 ) -> Principal:
     attempt = OidcAttempt.from_secret(secret)
     if not secret or not code or not hmac.compare_digest(state.encode(), attempt.state.encode()):
-        raise UnauthenticatedError("this sign-in was not begun in this browser, or took too long; try again")
+        raise UnauthenticatedError("this sign-in has expired or was started in another browser; try again")
     user = provider.finish(attempt, _redirect_url(services), code, issuer)
     try:
         grant = services[AppOptions].roles.grant_for(user)
@@ -98,7 +98,7 @@ def _person(
 def _provider(services: Services) -> "OidcProvider":
     provider = services[AppOptions].identity_provider
     if provider is None:
-        raise NotFoundError("this hub has no single sign-on")
+        raise NotFoundError("single sign-on is not configured on this hub")
     return provider
 
 

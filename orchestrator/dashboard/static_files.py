@@ -12,7 +12,7 @@ from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 
 _MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
-_FOR_EVER = "public, max-age=31536000, immutable"
+_IMMUTABLE = "public, max-age=31536000, immutable"
 
 router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=False)
 
@@ -21,7 +21,7 @@ router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=Fa
 def read_vendor_file(name: str, request: Request) -> Response:
     """A browser library."""
     if name not in assets.VENDOR_FILES or not assets.vendor_path(name).is_file():
-        raise NotFoundError("there is no such file")
+        raise NotFoundError("static file not found")
     return _file(assets.vendor_path(name), request)
 
 
@@ -29,14 +29,14 @@ def read_vendor_file(name: str, request: Request) -> Response:
 def read_static_file(name: str, request: Request) -> Response:
     """One of the dashboard's own files."""
     if name not in _own_files():
-        raise NotFoundError("there is no such file")
+        raise NotFoundError("static file not found")
     return _file(assets.STATIC_FOLDER / name, request)
 
 
 def _file(path: Path, request: Request) -> Response:
     # An address with the content's hash may be kept for ever; one without is asked for again.
     headers = {
-        "Cache-Control": _FOR_EVER if "v" in request.query_params else "no-cache",
+        "Cache-Control": _IMMUTABLE if "v" in request.query_params else "no-cache",
         "Vary": "Accept-Encoding",
     }
     is_compressed = "gzip" in request.headers.get("accept-encoding", "")

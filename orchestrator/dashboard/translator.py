@@ -25,14 +25,14 @@ resolver.MAX_PART_LENGTH = 1 << 20
 _MAX_LISTED = 4
 _LAST_UNIX_S = 253_402_300_799
 _SEPARATORS = {"en": {}, "de": str.maketrans(",.", ".,")}
-_WISH = re.compile(r"\s*([a-z]{2})(?:-\w+)*\s*(?:;\s*q=([01](?:\.\d{0,3})?))?\s*")
+_LANGUAGE_RANGE = re.compile(r"\s*([a-z]{2})(?:-\w+)*\s*(?:;\s*q=([01](?:\.\d{0,3})?))?\s*")
 
 
 def negotiate_language(accept_language: str) -> Language:
     """The one of ours that a browser likes best (RFC 9110, 12.5.4); English if it names none."""
-    wishes = filter(None, map(_WISH.fullmatch, accept_language[:500].lower().split(",")))
-    liked = [(float(wish[2] or 1), each) for wish in wishes for each in LANGUAGES if each == wish[1]]
-    weight, best = max(liked, key=lambda pair: pair[0], default=(0.0, LANGUAGES[0]))
+    ranges = filter(None, map(_LANGUAGE_RANGE.fullmatch, accept_language[:500].lower().split(",")))
+    candidates = [(float(match[2] or 1), each) for match in ranges for each in LANGUAGES if each == match[1]]
+    weight, best = max(candidates, key=lambda pair: pair[0], default=(0.0, LANGUAGES[0]))
     return best if weight else LANGUAGES[0]
 
 
@@ -55,7 +55,7 @@ class Translator:
         assert pattern is not None
         said, errors = self._bundle.format_pattern(pattern, given)
         if errors:
-            raise LookupError(f"the text {text}: {errors[0]}")
+            raise LookupError(f"cannot format message {text}: {errors[0]}")
         return Markup(said)
 
     def has(self, text: str) -> bool:
@@ -71,7 +71,7 @@ class Translator:
         sign = "" if round(number, digits) == 0 else "+" if number > 0 else "−"
         return sign + self.number(abs(number), digits)
 
-    def gain(self, micronats: int) -> str:
+    def nats(self, micronats: int) -> str:
         """Micronats as nats: ``−2.200``."""
         return self.signed(micronats / 1_000_000, 3)
 
@@ -81,8 +81,8 @@ class Translator:
 
     def money(self, amount: int) -> str:
         """Base units as tokens, rounded down to two decimals: ``1,250.00``."""
-        whole, hundredths = divmod(amount * 100 // UNITS_PER_TOKEN, 100)
-        return f"{whole:,}.{hundredths:02d}".translate(_SEPARATORS[self.language])
+        units, hundredths = divmod(amount * 100 // UNITS_PER_TOKEN, 100)
+        return f"{units:,}.{hundredths:02d}".translate(_SEPARATORS[self.language])
 
     def percent(self, share: float) -> str:
         """A share of one: ``65.3 %``."""
@@ -106,7 +106,7 @@ class Translator:
             self(f"unit-{unit}", n=n) for i, (unit, n) in enumerate(parts[:2]) if n or not i
         )
 
-    def when(self, unix_s: int, form: Literal["day", "minute", "second"] = "minute") -> Markup:
+    def timestamp(self, unix_s: int, form: Literal["day", "minute", "second"] = "minute") -> Markup:
         """A time in UTC, which the browser turns into its reader's."""
         moment = datetime.fromtimestamp(min(max(0, unix_s), _LAST_UNIX_S), UTC)
         shown = moment.strftime(
@@ -114,7 +114,7 @@ class Translator:
         )
         return Markup(f'<time datetime="{moment.isoformat()}" data-form="{form}">{shown}</time>')
 
-    def listed(self, items: Iterable[object]) -> Markup:
+    def join(self, items: Iterable[object]) -> Markup:
         """``A, B and C``; of many, the first and a count."""
         shown = [escape(item) for item in items]
         if len(shown) > _MAX_LISTED + 1:

@@ -1,4 +1,4 @@
-"""The audit log: is it whole, and who did what?"""
+"""The audit log: is it consortium, and who did what?"""
 
 from datetime import UTC, date, datetime, time
 from typing import Annotated, Literal
@@ -41,44 +41,44 @@ class AuditSearch(BaseModel):
 
 
 @router.get("", name="list_audit_rows")
-def show_audit(visit: PageContextDep, search: Annotated[AuditSearch, Query()]) -> Response:
+def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> Response:
     """Newest first. A word is also looked for in what the page calls an operation, a node or a task."""
-    words, text = get_request_translator(visit.request), (search.text or "").lower()
-    named = (each.removeprefix("did-") for each in words.ids if text and each.startswith("did-"))
-    state = visit.services[AuditSelfCheck].state()
-    with visit.reading() as whole:
-        nodes, tasks = whole.nodes.values(), whole.tasks.values()
+    words, text = get_request_translator(ctx.request), (search.text or "").lower()
+    named = (each.removeprefix("operation-") for each in words.ids if text and each.startswith("operation-"))
+    state = ctx.services[AuditSelfCheck].state()
+    with ctx.read_consortium() as consortium:
+        nodes, tasks = consortium.nodes.values(), consortium.tasks.values()
         wanted = AuditFilter(
             **search.model_dump(exclude={"since", "until", "before"}),
-            since_unix_s=_begin_unix_s(search.since) if search.since else None,
-            until_unix_s=_begin_unix_s(search.until) + DAY_S if search.until else None,
-            matching_operations=tuple(each for each in named if text in words(f"did-{each}").lower()),
+            since_unix_s=_day_start_unix_s(search.since) if search.since else None,
+            until_unix_s=_day_start_unix_s(search.until) + DAY_S if search.until else None,
+            matching_operations=tuple(each for each in named if text in words(f"operation-{each}").lower()),
             matching_nodes=tuple(each.node for each in nodes if text in (each.name or "").lower()),
             matching_tasks=tuple(each.task for each in tasks if text in (each.name or "").lower()),
             is_newest_first=True,
         )
-        page = search_log(whole.unit, (search.before,) if search.before else None, _ROWS, wanted)
-        return visit.page("audit", whole=whole, page=page, state=state)
+        page = search_log(consortium.unit, (search.before,) if search.before else None, _ROWS, wanted)
+        return ctx.render("audit", consortium=consortium, page=page, state=state)
 
 
 @form_route(router, "/check", "verify_audit_log")
-def check_again(visit: PageContextDep) -> Response:
+def verify_again(ctx: PageContextDep) -> Response:
     """Have the worker begin anew."""
 
-    def do() -> str:
-        visit.services[AuditSelfCheck].restart()
+    def perform() -> str:
+        ctx.services[AuditSelfCheck].restart()
         return "/audit"
 
-    return visit.ask("check", "/audit", do)
+    return ctx.confirm("check", "/audit", perform)
 
 
 @router.get("/log.jsonl", name="export_audit_log")
-def export(visit: PageContextDep) -> Response:
+def export(ctx: PageContextDep) -> Response:
     """What `collegium audit verify` reads."""
     return stream_download(
-        visit.request, visit.session, visit.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
+        ctx.request, ctx.session, ctx.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
     )
 
 
-def _begin_unix_s(day: date) -> int:
+def _day_start_unix_s(day: date) -> int:
     return int(datetime.combine(day, time(), UTC).timestamp())

@@ -24,25 +24,27 @@ def get_action_path(digest: str | None) -> str:
 
 
 @router.get("", name="list_actions")
-def show_actions(visit: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
+def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
     """What waits for signatures, and what was ordered."""
-    with visit.reading() as whole:
-        page = load_actions(whole.unit, visit.services.clock, (before,) if before else None, _ROWS, None)
-        return visit.page("council/list", whole=whole, page=page, waiting=len(list(waiting_actions(whole))))
+    with ctx.read_consortium() as consortium:
+        page = load_actions(consortium.unit, ctx.services.clock, (before,) if before else None, _ROWS, None)
+        return ctx.render(
+            "council/list", consortium=consortium, page=page, waiting=len(list(waiting_actions(consortium)))
+        )
 
 
 @router.get("/{digest}", name="get_action")
-def show_action(digest: ActionInPath, visit: PageContextDep) -> Response:
+def show_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """An order in plain words, who has signed, and how to sign."""
-    action = visit.services[GovernanceActionService].get(digest)
-    with visit.reading() as whole:
-        return visit.page("council/action", whole=whole, action=action)
+    action = ctx.services[GovernanceActionService].get(digest)
+    with ctx.read_consortium() as consortium:
+        return ctx.render("council/action", consortium=consortium, action=action)
 
 
 @router.get("/{digest}/action.json", name="get_action")
-def download_action(digest: ActionInPath, visit: PageContextDep) -> Response:
+def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """The file that `collegium council sign` takes."""
-    file = visit.services[GovernanceActionService].get(digest).file.to_json()
+    file = ctx.services[GovernanceActionService].get(digest).file.to_json()
     return Response(
         file,
         headers={"Content-Disposition": 'attachment; filename="action.json"'},
@@ -51,28 +53,26 @@ def download_action(digest: ActionInPath, visit: PageContextDep) -> Response:
 
 
 @form_route(router, "/{digest}/signatures", "submit_action")
-def hand_in(digest: ActionInPath, visit: PageContextDep) -> Response:
+def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Take the signatures of a file."""
 
     def submit() -> str:
-        file = GovernanceActionFile.parse(visit.form.get("file", ""))
+        file = GovernanceActionFile.parse(ctx.form.get("file", ""))
         if file.action.digest != digest:
-            raise UnprocessableError("this file holds another order", code="other_action")
+            raise UnprocessableError("this file contains a different governance action", code="other_action")
         return get_action_path(
-            visit.services[GovernanceActionService]
-            .submit(file, is_admin=visit.session.role == "admin")
-            .action
+            ctx.services[GovernanceActionService].submit(file, is_admin=ctx.session.role == "admin").action
         )
 
-    return visit.take("council/hand_in", submit, back=get_action_path(digest))
+    return ctx.handle_form("council/submit", submit, back=get_action_path(digest))
 
 
 @form_route(router, "/{digest}/discard", "discard_action")
-def discard(digest: ActionInPath, visit: PageContextDep) -> Response:
+def discard(digest: ActionInPath, ctx: PageContextDep) -> Response:
     """Have the hub forget an order."""
 
-    def do() -> str:
-        visit.services[GovernanceActionService].discard(digest)
+    def perform() -> str:
+        ctx.services[GovernanceActionService].discard(digest)
         return "/council"
 
-    return visit.ask("discard", get_action_path(digest), do)
+    return ctx.confirm("discard", get_action_path(digest), perform)

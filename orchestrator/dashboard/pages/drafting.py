@@ -32,20 +32,20 @@ STEPS = {
 }
 """The fields of ``TaskDraft`` that each step has."""
 _NAMES = list(STEPS)
-_OF_ONE_KIND = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
+_KIND_SPECIFIC_FIELDS = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
 _VALUES = TypeAdapter(dict[str, Any])
 _LISTS = ("labels", "strata", "requested_nodes")
 
 
 @form_route(router, "/tasks/new", "draft_task")
 def draft_task(
-    visit: PageContextDep,
+    ctx: PageContextDep,
     like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,
     start_from: Digest | None = None,
 ) -> Response:
     """With ``like``, the draft begins as that task; with ``start_from`` it goes on from that model."""
-    drafts = visit.services[DraftService]
-    if visit.request.method == "GET":
+    drafts = ctx.services[DraftService]
+    if ctx.request.method == "GET":
         begun = (
             drafts.draft_from_task(like, start_from)
             if like
@@ -53,61 +53,69 @@ def draft_task(
         )
         step, go, values = _NAMES[0], "show", begun.model_dump(mode="json")
     else:
-        step, go = visit.form.get("step", ""), visit.form.get("go", "next")
-        values = _with_step(visit, step)
-    draft, preview = _tried(drafts, values)
+        step, go = ctx.form.get("step", ""), ctx.form.get("go", "next")
+        values = _merge_step(ctx, step)
+    draft, preview = _preview(drafts, values)
     if step == "networks" and not values["requested_nodes"]:  # to the API, nobody means everybody
         preview = DraftPreview(
             fault=DraftProblem(
-                field="requested_nodes", code="too_few_groups", detail="nobody is requested_nodes"
+                field="requested_nodes", code="too_few_groups", detail="select at least one network"
             )
         )
     place, fault = _NAMES.index(step), preview.fault
-    at_fault = next(
+    invalid_index = next(
         (n for n, own in enumerate(STEPS.values()) if fault and fault.field in own), len(STEPS) - 1
     )
-    is_stuck = fault is not None and at_fault <= place and go in ("next", "stay", "create")
-    place = at_fault if is_stuck else min(max(place + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
-    with visit.reading() as whole:
+    is_blocked = fault is not None and invalid_index <= place and go in ("next", "stay", "create")
+    place = (
+        invalid_index
+        if is_blocked
+        else min(max(place + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
+    )
+    with ctx.read_consortium() as consortium:
         shown = {
             "steps": _NAMES,
             "step": _NAMES[place],
             "values": values,
             "preview": preview,
-            "fault": fault if is_stuck or place == len(STEPS) - 1 else None,
-            "task_templates": whole.unit[SpecRepository].task_templates(),
-            "members": [each for each in whole.nodes.values() if each.admitted],
-            "has_treasury": visit.services[Deployment].treasury is not None,
+            "fault": fault if is_blocked or place == len(STEPS) - 1 else None,
+            "task_templates": consortium.unit[SpecRepository].task_templates(),
+            "members": [each for each in consortium.nodes.values() if each.admitted],
+            "has_treasury": ctx.services[Deployment].treasury is not None,
         }
     if go == "create" and draft is not None and fault is None:
-        return visit.take("tasks/new", lambda: get_action_path(drafts.create(draft).action), **shown)
-    return visit.page("tasks/new", **shown)
+        return ctx.handle_form("tasks/new", lambda: get_action_path(drafts.create(draft).action), **shown)
+    return ctx.render("tasks/new", **shown)
 
 
-def _with_step(visit: PageContext, step: str) -> dict[str, Any]:
+def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
     """What the earlier steps said, and what this one says. Raises UnprocessableError."""
     try:
-        values, fields = _VALUES.validate_json(visit.form.get("draft", "")), STEPS[step]
+        values, fields = _VALUES.validate_json(ctx.form.get("draft", "")), STEPS[step]
     except (ValueError, KeyError) as error:
-        raise UnprocessableError("this is no form of a new task") from error
-    is_odd = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
-    if is_odd or values.keys() - TaskDraft.model_fields.keys():
-        raise UnprocessableError("this is no form of a new task")
+        raise UnprocessableError(
+            "the submitted task draft is malformed; reload the page and start again"
+        ) from error
+    is_malformed = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
+    if is_malformed or values.keys() - TaskDraft.model_fields.keys():
+        raise UnprocessableError("the submitted task draft is malformed; reload the page and start again")
     for name in fields:
-        text = visit.form.get(name, "").replace("\r\n", "\n").strip()
+        text = ctx.form.get(name, "").replace("\r\n", "\n").strip()
         lines = [line.strip() for line in text.split("\n") if line.strip()]
         special = {
             "labels": lines,
-            "requested_nodes": visit.form.getlist("requested_nodes"),
+            "requested_nodes": ctx.form.getlist("requested_nodes"),
             "with_money": bool(text),
         }
         values[name] = special.get(name, text.replace(",", ".") if name == "learning_rate" else text)
     return values
 
 
-def _tried(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
+def _preview(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
     # What belongs to the other kind of records stays in the form, for who changes their mind.
-    unused = [name for kind, own in _OF_ONE_KIND.items() if kind != values.get("kind") for name in own]
+    unused = [
+        name for kind, own in _KIND_SPECIFIC_FIELDS.items() if kind != values.get("kind") for name in own
+    ]
     try:
         draft = parse_draft_form({name: value for name, value in values.items() if name not in unused})
     except InvalidDraftError as error:

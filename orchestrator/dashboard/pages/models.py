@@ -24,56 +24,59 @@ _Number = Annotated[int, Query(ge=0, lt=1 << 32)]
 
 @router.get("/models", name="list_models")
 def show_models(
-    visit: PageContextDep, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
+    ctx: PageContextDep, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
 ) -> Response:
     """Newest first; of one task, or of all."""
-    with visit.reading() as whole:
+    with ctx.read_consortium() as consortium:
         page = list_newest_models(
-            whole.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
+            consortium.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
         )
-        tasks = [whole.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
-        return visit.page(
-            "models/list", whole=whole, page=page, accuracies=load_accuracy_endpoints(whole, tasks)
+        tasks = [consortium.tasks[number] for number in dict.fromkeys(each.task for each in page.items)][:3]
+        return ctx.render(
+            "models/list",
+            consortium=consortium,
+            page=page,
+            accuracies=load_accuracy_endpoints(consortium, tasks),
         )
 
 
 @router.get("/models/compare", name="get_model_comparison")
-def compare(visit: PageContextDep, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
+def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
     """Two models, the older one first; or one, after its task's initial adapter."""
-    with visit.reading() as whole:
+    with ctx.read_consortium() as consortium:
         chosen = set(model)
-        pair = load_models(whole.unit, chosen) if len(chosen) in (1, 2) else []
+        pair = load_models(consortium.unit, chosen) if len(chosen) in (1, 2) else []
         if len(pair) == 1:
-            initial_adapter = whole.task(pair[0].task).terms.initial_adapter_digest
+            initial_adapter = consortium.task(pair[0].task).terms.initial_adapter_digest
             pair.insert(0, pair[0].model_copy(update={"round": 0, "digest": initial_adapter}))
-        comparison = compare_models(whole.unit, pair[0].digest, pair[1].digest) if pair else None
-        return visit.page("models/compare", whole=whole, pair=pair, comparison=comparison)
+        comparison = compare_models(consortium.unit, pair[0].digest, pair[1].digest) if pair else None
+        return ctx.render("models/compare", consortium=consortium, pair=pair, comparison=comparison)
 
 
 @router.get("/models/{digest}", name="get_model")
-def show_model(digest: ModelInPath, visit: PageContextDep) -> Response:
+def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
     """A model's card, to be read or printed."""
-    with visit.reading() as whole:
-        card = build_model_card(whole.unit, visit.services[ArtifactService].store, digest)
-        return visit.page(
+    with ctx.read_consortium() as consortium:
+        card = build_model_card(consortium.unit, ctx.services[ArtifactService].store, digest)
+        return ctx.render(
             "models/card",
-            whole=whole,
+            consortium=consortium,
             card=card,
-            task=whole.task(card.model.task),
-            privacy=load_privacy_spent(whole.unit, card.model.task),
-            withdrawals=list_related_withdrawals(whole.unit, digest=digest),
+            task=consortium.task(card.model.task),
+            privacy=load_privacy_spent(consortium.unit, card.model.task),
+            withdrawals=list_related_withdrawals(consortium.unit, digest=digest),
         )
 
 
 @router.get("/files/{digest}/{name}", name="get_artifact")
 def download_file(
-    digest: Digest, name: Literal["adapter.safetensors", "task.json"], visit: PageContextDep
+    digest: Digest, name: Literal["adapter.safetensors", "task.json"], ctx: PageContextDep
 ) -> Response:
     """An artifact that the chain has made public, under the name that `collegium local` expects."""
-    artifacts = visit.services[ArtifactService]
-    size_bytes = artifacts.size_bytes(digest, visit.session)
+    artifacts = ctx.services[ArtifactService]
+    size_bytes = artifacts.size_bytes(digest, ctx.session)
     file = stream_download(
-        visit.request, visit.session, artifacts.store.chunks(digest), name, "application/octet-stream"
+        ctx.request, ctx.session, artifacts.store.chunks(digest), name, "application/octet-stream"
     )
     file.headers["Content-Length"] = str(size_bytes)
     return file

@@ -30,99 +30,105 @@ _RESULTS = 10
 
 
 @router.get("/networks", name="list_nodes")
-def show_networks(visit: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
+def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
     """Can all take part?"""
-    with visit.reading() as whole:
-        heard = load_statuses(whole.unit, visit.session.node) if visit.may("list_sites") else {}
+    with ctx.read_consortium() as consortium:
+        heard = load_statuses(consortium.unit, ctx.session.node) if ctx.may("list_sites") else {}
         pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
-        asking = whole.unit.scalars(pending).all() if visit.may("list_enrolments") else ()
-        return visit.page(
+        enrolments = consortium.unit.scalars(pending).all() if ctx.may("list_enrolments") else ()
+        return ctx.render(
             "networks/list",
-            whole=whole,
-            shown=[each for each in whole.nodes.values() if name.strip().lower() in str(each.name).lower()],
+            consortium=consortium,
+            displayed=[
+                each for each in consortium.nodes.values() if name.strip().lower() in str(each.name).lower()
+            ],
             statuses=heard,
             problems={
-                node: find_network_problems(node, each, whole.now_unix_s) for node, each in heard.items()
+                node: find_network_problems(node, each, consortium.now_unix_s) for node, each in heard.items()
             },
-            asking=list(map(EnrolmentResponse.model_validate, asking)),
+            pending=list(map(EnrolmentResponse.model_validate, enrolments)),
         )
 
 
 @form_route(router, "/networks/invite", "invite_network")
-def invite(visit: PageContextDep) -> Response:
+def invite(ctx: PageContextDep) -> Response:
     """Make the file that lets one network ask."""
-    options = visit.services[AppOptions]
+    options = ctx.services[AppOptions]
 
     def make() -> Response:
-        request = visit.fields(InviteRequest, group=visit.number("group") or _free_group(visit))
-        letter = Invite.without_secret(
-            request.network, options.public_url, options.hub_ca, visit.services[Deployment]
+        request = ctx.parse_form(InviteRequest, group=ctx.get_int("group") or _next_free_group(ctx))
+        invite_file = Invite.without_secret(
+            request.network, options.public_url, options.hub_ca, ctx.services[Deployment]
         )
-        made = visit.services[EnrolmentService].invite(
-            visit.session, request.network, request.group, request.ttl_s
+        made = ctx.services[EnrolmentService].invite(
+            ctx.session, request.network, request.group, request.ttl_s
         )
-        return visit.page("networks/invitation", invite=made, text=letter.to_json_with_secret(made.secret))
+        return ctx.render(
+            "networks/invite_created", invite=made, text=invite_file.to_json_with_secret(made.secret)
+        )
 
-    with visit.reading() as whole:
-        members = [each for each in whole.nodes.values() if each.admitted]
-    return visit.take("networks/invite", make, members=members)
+    with ctx.read_consortium() as consortium:
+        members = [each for each in consortium.nodes.values() if each.admitted]
+    return ctx.handle_form("networks/invite", make, members=members)
 
 
 @router.get("/networks/{node}", name="get_node")
-def show_network(node: NodeInPath, visit: PageContextDep) -> Response:
+def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
     """One network. Its hospitals are for the consortium's users, and for its own operators."""
-    is_open = visit.session.node in (None, node)
-    with visit.reading() as whole:
-        unit = whole.unit
+    can_see_details = ctx.session.node in (None, node)
+    with ctx.read_consortium() as consortium:
+        unit = consortium.unit
         require_node(unit, node)
         status = (
-            load_statuses(unit, node).get(node, NO_STATUS) if is_open and visit.may("list_sites") else None
+            load_statuses(unit, node).get(node, NO_STATUS)
+            if can_see_details and ctx.may("list_sites")
+            else None
         )
-        return visit.page(
+        return ctx.render(
             "networks/network",
-            whole=whole,
-            network=whole.nodes[node],
+            consortium=consortium,
+            network=consortium.nodes[node],
             status=status,
-            problems=[] if status is None else find_network_problems(node, status, whole.now_unix_s),
-            egress=load_egress(unit, node) if is_open and visit.may("list_egress") else None,
+            problems=[] if status is None else find_network_problems(node, status, consortium.now_unix_s),
+            egress=load_egress(unit, node) if can_see_details and ctx.may("list_egress") else None,
             withdrawals=list_node_withdrawals(unit, node)
-            if is_open and visit.may("list_withdrawals")
+            if can_see_details and ctx.may("list_withdrawals")
             else (),
-            results=whole.chain.newest_results(node, _RESULTS),
+            results=consortium.chain.newest_results(node, _RESULTS),
         )
 
 
 @form_route(router, "/networks/{node}/dismiss", "end_enrolment")
-def dismiss(node: NodeInPath, visit: PageContextDep) -> Response:
+def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
     """Draft the order; with it ends the enrolment, if the network came by one."""
-    with visit.reading() as whole:
-        require_node(whole.unit, node)
-        enrolment = whole.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
-        name = whole.name(node)
+    with ctx.read_consortium() as consortium:
+        require_node(consortium.unit, node)
+        enrolment = consortium.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
+        name = consortium.name(node)
 
     def draft() -> str:
         if enrolment is None:
             return get_action_path(
-                visit.services[GovernanceActionService].draft_action(Dismiss(node=node)).action
+                ctx.services[GovernanceActionService].draft_action(Dismiss(node=node)).action
             )
-        return get_action_path(visit.services[EnrolmentService].end(enrolment).action)
+        return get_action_path(ctx.services[EnrolmentService].end(enrolment).action)
 
-    return visit.ask("dismiss", f"/networks/{node}", draft, name=name)
+    return ctx.confirm("dismiss", f"/networks/{node}", draft, name=name)
 
 
 @router.get("/enrolments/{enrolment}", name="get_enrolment")
-def show_enrolment(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
+def show_enrolment(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     """Is it really them? The check number stands nowhere on this page: it has to be heard."""
-    return visit.page("networks/enrolment", enrolment=visit.services[EnrolmentService].get(enrolment))
+    return ctx.render("networks/enrolment", enrolment=ctx.services[EnrolmentService].get(enrolment))
 
 
 @router.post("/enrolments/{enrolment}", name="approve_enrolment")
-def approve(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
+def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     """Compare the six groups, and draft the admission."""
-    service = visit.services[EnrolmentService]
+    service = ctx.services[EnrolmentService]
     # Each as long as it should be, so that one which is too short does not shift the others.
-    heard = "".join(group.strip().ljust(5, "?")[:5] for group in visit.form.getlist("group"))
-    return visit.take(
+    heard = "".join(group.strip().ljust(5, "?")[:5] for group in ctx.form.getlist("group"))
+    return ctx.handle_form(
         "networks/enrolment",
         lambda: get_action_path(service.approve(enrolment, heard).action),
         enrolment=service.get(enrolment),
@@ -130,20 +136,21 @@ def approve(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
 
 
 @form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
-def refuse(enrolment: EnrolmentInPath, visit: PageContextDep) -> Response:
+def refuse(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     """Say no, and why."""
-    service, back = visit.services[EnrolmentService], f"/enrolments/{enrolment}"
+    service, back = ctx.services[EnrolmentService], f"/enrolments/{enrolment}"
 
-    def do() -> str:
-        service.refuse(enrolment, visit.fields(RefusalRequest).reason)
+    def perform() -> str:
+        service.refuse(enrolment, ctx.parse_form(RefusalRequest).reason)
         return back
 
-    return visit.ask("refuse", back, do, name=service.get(enrolment).statement.network)
+    return ctx.confirm("refuse", back, perform, name=service.get(enrolment).statement.network)
 
 
-def _free_group(visit: PageContext) -> int:
-    with visit.reading() as whole:
+def _next_free_group(ctx: PageContext) -> int:
+    with ctx.read_consortium() as consortium:
         groups = [
-            whole.unit.scalar(select(func.max(table.group))) or 0 for table in (InviteRecord, EnrolmentRecord)
+            consortium.unit.scalar(select(func.max(table.group))) or 0
+            for table in (InviteRecord, EnrolmentRecord)
         ]
-        return max(*groups, *(each.group for each in whole.nodes.values())) + 1
+        return max(*groups, *(each.group for each in consortium.nodes.values())) + 1

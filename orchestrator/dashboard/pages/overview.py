@@ -21,7 +21,7 @@ from orchestrator.rounds.responses import build_fault_response
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 _EVENTS, _ROWS = 9, 25
-_TOLD = (
+_ACTIVITY_EVENTS = (
     *("enrolment.received", "node.admitted", "node.dismissed", "withdrawal.reported"),
     *(
         f"task.{each}"
@@ -33,41 +33,43 @@ _TOLD = (
 
 
 @router.get("/", name="get_overview")
-def show_overview(visit: PageContextDep) -> Response:
+def show_overview(ctx: PageContextDep) -> Response:
     """What needs me, what happens if nobody decides, and what is degraded."""
     if missing := missing_vendor_files():
         raise UnavailableError(
             f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"
         )
-    with visit.reading() as whole:
-        living = [task for task in whole.tasks.values() if task.ended_unix_s is None]
-        ended = [task for task in whole.tasks.values() if task.ended_unix_s is not None]
-        shown = sorted(living + ended[:1], key=lambda task: task.open_round is None)[:5]
-        return visit.page(
+    with ctx.read_consortium() as consortium:
+        active = [task for task in consortium.tasks.values() if task.ended_unix_s is None]
+        ended = [task for task in consortium.tasks.values() if task.ended_unix_s is not None]
+        shown = sorted(active + ended[:1], key=lambda task: task.open_round is None)[:5]
+        return ctx.render(
             "overview",
-            whole=whole,
-            overview=build_overview(whole, visit.session),
+            consortium=consortium,
+            overview=build_overview(consortium, ctx.session),
             tasks=shown,
-            accuracies=load_accuracy_endpoints(whole, shown),
-            events=whole.unit[StreamRepository].newest(visit.session, _EVENTS, kinds=_TOLD),
+            accuracies=load_accuracy_endpoints(consortium, shown),
+            events=consortium.unit[StreamRepository].newest(ctx.session, _EVENTS, kinds=_ACTIVITY_EVENTS),
         )
 
 
 @router.get("/ledger", name="list_points")
 def show_ledger(
-    visit: PageContextDep,
+    ctx: PageContextDep,
     before: Annotated[int, Query(ge=2, lt=1 << 63)] = NEWEST,
     status: IntentStatus | Literal[""] = "",
 ) -> Response:
     """Who earned what, the newest faults, and what the hub has recorded."""
-    with visit.reading() as whole:
-        found = whole.unit[OutboxRepository].newest_before(
+    with ctx.read_consortium() as consortium:
+        found = consortium.unit[OutboxRepository].newest_before(
             before, _ROWS + 1, status=status or None, task=None
         )
         intents = Page.from_rows(found, _ROWS, lambda intent: (intent.id,))
-        return visit.page(
+        return ctx.render(
             "ledger",
-            whole=whole,
-            faults=[build_fault_response(whole.unit, each) for each in whole.chain.newest_faults(_ROWS)],
+            consortium=consortium,
+            faults=[
+                build_fault_response(consortium.unit, each) for each in consortium.chain.newest_faults(_ROWS)
+            ],
             intents=intents.map(lambda intent: (build_intent_response(intent), intent.changed_unix_s)),
         )

@@ -27,44 +27,46 @@ router = APIRouter(
 )
 
 _MAX_EVENTS, _MAX_FAULTS = 400, 100
-_HANDED_IN = ("round.proposed", "round.committed", "round.attested")
+_SUBMISSION_EVENTS = ("round.proposed", "round.committed", "round.attested")
 
 
 @router.get("", name="get_round")
-def show_round(task: TaskInPath, round_number: RoundInPath, visit: PageContextDep) -> Response:
+def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
     """One round."""
-    store = visit.services[ArtifactService].store
-    with visit.reading() as whole:
-        unit, found = whole.unit, whole.task(task)
+    store = ctx.services[ArtifactService].store
+    with ctx.read_consortium() as consortium:
+        unit, found = consortium.unit, consortium.task(task)
         state = require_round(unit, task, round_number)
-        events = unit[StreamRepository].newest(visit.session, _MAX_EVENTS, task, round_number, _HANDED_IN)
-        return visit.page(
+        events = unit[StreamRepository].newest(
+            ctx.session, _MAX_EVENTS, task, round_number, _SUBMISSION_EVENTS
+        )
+        return ctx.render(
             "tasks/round",
-            whole=whole,
+            consortium=consortium,
             task=found,
-            **load_spec_context(visit, found),
-            round=build_round_responses(unit, [state], visit.services.clock)[0],
+            **load_spec_context(ctx, found),
+            round=build_round_responses(unit, [state], ctx.services.clock)[0],
             absences=build_absences(state, load_absence_notes(unit, task, round_number, round_number)),
             reports={each.node: read_report(store, each.report_digest) for each in state.proposals},
-            came_unix_s={(each.kind, each.node): each.created_unix_s for each in events},
+            submission_times={(each.kind, each.node): each.created_unix_s for each in events},
             comparison=state.aggregate_digest
             and compare_models(unit, state.parent_digest, state.aggregate_digest),
         )
 
 
 @form_route(router, "/void", "draft_action")
-def void(task: TaskInPath, round_number: RoundInPath, visit: PageContextDep) -> Response:
+def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
     """Draft the order that takes a round's points back."""
-    return _draft_action(visit, "void", VoidRound(task=task, round=round_number), round=round_number)
+    return _draft_action(ctx, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 
 @router.get("/faults/{node}", name="list_faults")
 def show_fault(
-    task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep
+    task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep
 ) -> Response:
     """Did the network have a good reason?"""
-    with visit.reading() as whole:
-        unit = whole.unit
+    with ctx.read_consortium() as consortium:
+        unit = consortium.unit
         state = require_round(unit, task, round_number)
         fault = next(
             (each for each in build_round_response(unit, state, {}, 0).faults if each.node == node), None
@@ -72,12 +74,12 @@ def show_fault(
         if fault is None:
             raise NotFoundError("this network has no fault in that round")
         missed = build_absences(state, load_absence_notes(unit, task, round_number, round_number))
-        comments = load_comments(unit, visit.session, [(task, round_number)])
-        faults = whole.chain.results("fault", (), _MAX_FAULTS, None, node)
-        return visit.page(
+        comments = load_comments(unit, ctx.session, [(task, round_number)])
+        faults = consortium.chain.results("fault", (), _MAX_FAULTS, None, node)
+        return ctx.render(
             "tasks/fault",
-            whole=whole,
-            task=whole.task(task),
+            consortium=consortium,
+            task=consortium.task(task),
             fault=fault,
             absences=[each for each in missed if each.node == node],
             comments={each.kind: each for each in comments if each.node == node},
@@ -86,48 +88,46 @@ def show_fault(
 
 
 @form_route(router, "/faults/{node}/waiver", "draft_action")
-def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
+def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """Draft the order that gives a fine back."""
-    return _draft_action(
-        visit, "waive", Waive(task=task, round=round_number, node=node), name=_name(visit, node)
-    )
+    return _draft_action(ctx, "waive", Waive(task=task, round=round_number, node=node), name=_name(ctx, node))
 
 
 @form_route(router, "/faults/{node}/ruling", "uphold_fault")
-def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
+def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """The admin says why the fault stands."""
-    return _comment(visit, "upheld", (task, round_number, node))
+    return _comment(ctx, "upheld", (task, round_number, node))
 
 
 @form_route(router, "/faults/{node}/explanation", "explain_fault")
-def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, visit: PageContextDep) -> Response:
+def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
     """The network says what kept it."""
-    return _comment(visit, "explained", (task, round_number, node))
+    return _comment(ctx, "explained", (task, round_number, node))
 
 
-def _draft_action(visit: PageContext, question: str, call: VoidRound | Waive, **values: object) -> Response:
+def _draft_action(ctx: PageContext, kind: str, call: VoidRound | Waive, **values: object) -> Response:
     def draft() -> str:
-        return get_action_path(visit.services[GovernanceActionService].draft_action(call).action)
+        return get_action_path(ctx.services[GovernanceActionService].draft_action(call).action)
 
-    return visit.ask(question, _page_above(visit), draft, **values)
+    return ctx.confirm(kind, _parent_path(ctx), draft, **values)
 
 
 def _comment(
-    visit: PageContext, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]
+    ctx: PageContext, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]
 ) -> Response:
     def keep() -> str:
-        visit.services[CommentService].comment_on_fault(
-            visit.session, kind, subject, visit.fields(CommentRequest)
+        ctx.services[CommentService].comment_on_fault(
+            ctx.session, kind, subject, ctx.parse_form(CommentRequest)
         )
-        return _page_above(visit)
+        return _parent_path(ctx)
 
-    return visit.ask(kind, _page_above(visit), keep, name=_name(visit, subject[2]))
-
-
-def _name(visit: PageContext, node: str) -> str:
-    with visit.reading() as whole:
-        return whole.name(node)
+    return ctx.confirm(kind, _parent_path(ctx), keep, name=_name(ctx, subject[2]))
 
 
-def _page_above(visit: PageContext) -> str:
-    return visit.request.url.path.rpartition("/")[0]
+def _name(ctx: PageContext, node: str) -> str:
+    with ctx.read_consortium() as consortium:
+        return consortium.name(node)
+
+
+def _parent_path(ctx: PageContext) -> str:
+    return ctx.request.url.path.rpartition("/")[0]

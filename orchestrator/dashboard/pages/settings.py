@@ -1,4 +1,4 @@
-"""Who may do what: users, access for programs, messages to other systems; one's own passkeys."""
+"""Who may perform what: users, access for programs, messages to other systems; one's own passkeys."""
 
 from collections.abc import Callable
 from typing import Annotated
@@ -25,198 +25,204 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 After = Annotated[int, Query(ge=0, lt=1 << 63)]
-_USERS, _ACCESS, _MESSAGES = "/settings/users", "/settings/access", "/settings/messages"
+_USERS, _TOKENS, _WEBHOOKS = "/settings/users", "/settings/tokens", "/settings/webhooks"
 _ROWS = 50
 
 
 @router.get(_USERS, name="list_users")
-def show_users(visit: PageContextDep, after: After = 0) -> Response:
+def show_users(ctx: PageContextDep, after: After = 0) -> Response:
     """Who can sign in, and which group of the identity provider gives which role."""
-    page, options = visit.services[UserService].list((after,), _ROWS), visit.services[AppOptions]
+    page, options = ctx.services[UserService].list((after,), _ROWS), ctx.services[AppOptions]
     groups = () if options.identity_provider is None else options.roles.grants
-    with visit.reading() as whole:
+    with ctx.read_consortium() as consortium:
         counts = dict(
-            whole.unit.execute(select(UserRecord.role, func.count()).group_by(UserRecord.role)).all()
+            consortium.unit.execute(select(UserRecord.role, func.count()).group_by(UserRecord.role)).all()
         )
-        return visit.page("settings/users", whole=whole, page=page, groups=groups, counts=counts)
+        return ctx.render("settings/users", consortium=consortium, page=page, groups=groups, counts=counts)
 
 
 @form_route(router, _USERS + "/new", "create_user")
-def create_user(visit: PageContextDep) -> Response:
+def create_user(ctx: PageContextDep) -> Response:
     """Add somebody, and show the link that they need."""
-    _require_fresh(visit)
+    _require_fresh(ctx)
 
     def add() -> Response:
-        return _link(
-            visit,
-            visit.services[UserService].add(visit.session, visit.fields(UserCreateRequest, **_role(visit))),
+        return _link_page(
+            ctx,
+            ctx.services[UserService].add(ctx.session, ctx.parse_form(UserCreateRequest, **_role(ctx))),
         )
 
-    return visit.take("settings/new_user", add, members=_members(visit))
+    return ctx.handle_form("settings/new_user", add, members=_members(ctx))
 
 
 @form_route(router, _USERS + "/{user}/link", "create_user_link")
-def make_link(user: Number, visit: PageContextDep) -> Response:
+def create_user_link(user: Number, ctx: PageContextDep) -> Response:
     """For somebody who has lost a passkey."""
-    _require_fresh(visit)
-    found = visit.services[UserService].get(user)
-    return visit.ask("link", _USERS, lambda: _link(visit, found), name=found.name)
+    _require_fresh(ctx)
+    found = ctx.services[UserService].get(user)
+    return ctx.confirm("link", _USERS, lambda: _link_page(ctx, found), name=found.name)
 
 
 @form_route(router, _USERS + "/{user}/removal", "delete_user")
-def delete_user(user: Number, visit: PageContextDep) -> Response:
+def delete_user(user: Number, ctx: PageContextDep) -> Response:
     """And sign them out."""
-    users = visit.services[UserService]
-    return _ask(
-        visit,
+    users = ctx.services[UserService]
+    return _confirm_and_return(
+        ctx,
         "remove-user",
         _USERS,
-        lambda: users.remove(visit.session, user),
+        lambda: users.remove(ctx.session, user),
         name=users.get(user).name,
     )
 
 
 @form_route(router, _USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
-def remove_passkey(user: Number, passkey: Number, visit: PageContextDep) -> Response:
+def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Response:
     """One's own, or as an admin anybody's."""
-    users, back = visit.services[UserService], "/account" if visit.session.user == user else _USERS
-    return _ask(visit, "remove-passkey", back, lambda: users.remove_passkey(visit.session, user, passkey))
-
-
-@router.get("/account", name="open_dashboard")
-def show_account(visit: PageContextDep) -> Response:
-    """Who one is here, and one's passkeys."""
-    return visit.page("settings/account", **_account(visit))
-
-
-@router.get("/account/passkey", name="add_passkey")
-def begin_passkey(visit: PageContextDep) -> Response:
-    """What the browser makes a passkey with."""
-    return JSONResponse(get_passkey_service(visit.services).begin_adding(visit.session))
-
-
-@router.post("/account/passkey", name="add_passkey")
-def add_passkey(visit: PageContextDep) -> Response:
-    """Keep what it has made."""
-
-    def add() -> str:
-        name = "".join(filter(str.isprintable, visit.form.get("name", ""))).strip()[:100]
-        get_passkey_service(visit.services).add(
-            visit.session, visit.form.get("answer", ""), name or "Passkey"
-        )
-        return "/account"
-
-    return visit.take("settings/account", add, **_account(visit))
-
-
-@router.get(_ACCESS, name="list_tokens")
-def show_access(visit: PageContextDep, after: After = 0) -> Response:
-    """The tokens."""
-    page = visit.services[TokenService].list(visit.session, (after,), _ROWS, only_manual=True)
-    with visit.reading() as whole:
-        return visit.page("settings/access", whole=whole, page=page)
-
-
-@form_route(router, _ACCESS + "/new", "create_token")
-def create_token(visit: PageContextDep) -> Response:
-    """And show its secret, once."""
-    _require_fresh(visit)
-
-    def make() -> Response:
-        return _secret(
-            visit,
-            visit.services[TokenService].create(
-                visit.session, visit.fields(TokenCreateRequest, **_role(visit))
-            ),
-        )
-
-    return visit.take("settings/new_access", make, members=_members(visit))
-
-
-@form_route(router, _ACCESS + "/{token}/rotation", "rotate_token")
-def rotate_token(token: Number, visit: PageContextDep) -> Response:
-    """A new secret in place of the old one."""
-    _require_fresh(visit)
-    return visit.ask(
-        "rotate", _ACCESS, lambda: _secret(visit, visit.services[TokenService].rotate(visit.session, token))
+    users, back = ctx.services[UserService], "/account" if ctx.session.user == user else _USERS
+    return _confirm_and_return(
+        ctx, "remove-passkey", back, lambda: users.remove_passkey(ctx.session, user, passkey)
     )
 
 
-@form_route(router, _ACCESS + "/{token}/removal", "revoke_token")
-def revoke_token(token: Number, visit: PageContextDep) -> Response:
+@router.get("/account", name="open_dashboard")
+def show_account(ctx: PageContextDep) -> Response:
+    """Who one is here, and one's passkeys."""
+    return ctx.render("settings/account", **_account(ctx))
+
+
+@router.get("/account/passkey", name="add_passkey")
+def begin_passkey(ctx: PageContextDep) -> Response:
+    """What the browser makes a passkey with."""
+    return JSONResponse(get_passkey_service(ctx.services).begin_adding(ctx.session))
+
+
+@router.post("/account/passkey", name="add_passkey")
+def add_passkey(ctx: PageContextDep) -> Response:
+    """Keep what it has made."""
+
+    def add() -> str:
+        name = "".join(filter(str.isprintable, ctx.form.get("name", ""))).strip()[:100]
+        get_passkey_service(ctx.services).add(ctx.session, ctx.form.get("credential", ""), name or "Passkey")
+        return "/account"
+
+    return ctx.handle_form("settings/account", add, **_account(ctx))
+
+
+@router.get(_TOKENS, name="list_tokens")
+def show_tokens(ctx: PageContextDep, after: After = 0) -> Response:
+    """The tokens."""
+    page = ctx.services[TokenService].list(ctx.session, (after,), _ROWS, only_manual=True)
+    with ctx.read_consortium() as consortium:
+        return ctx.render("settings/tokens", consortium=consortium, page=page)
+
+
+@form_route(router, _TOKENS + "/new", "create_token")
+def create_token(ctx: PageContextDep) -> Response:
+    """And show its secret, once."""
+    _require_fresh(ctx)
+
+    def make() -> Response:
+        return _secret_page(
+            ctx,
+            ctx.services[TokenService].create(ctx.session, ctx.parse_form(TokenCreateRequest, **_role(ctx))),
+        )
+
+    return ctx.handle_form("settings/new_token", make, members=_members(ctx))
+
+
+@form_route(router, _TOKENS + "/{token}/rotation", "rotate_token")
+def rotate_token(token: Number, ctx: PageContextDep) -> Response:
+    """A new secret in place of the old one."""
+    _require_fresh(ctx)
+    return ctx.confirm(
+        "rotate", _TOKENS, lambda: _secret_page(ctx, ctx.services[TokenService].rotate(ctx.session, token))
+    )
+
+
+@form_route(router, _TOKENS + "/{token}/removal", "revoke_token")
+def revoke_token(token: Number, ctx: PageContextDep) -> Response:
     """At once."""
-    return _ask(visit, "revoke", _ACCESS, lambda: visit.services[TokenService].revoke(visit.session, token))
+    return _confirm_and_return(
+        ctx, "revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token)
+    )
 
 
-@router.get(_MESSAGES, name="list_webhooks")
-def show_messages(visit: PageContextDep) -> Response:
+@router.get(_WEBHOOKS, name="list_webhooks")
+def show_webhooks(ctx: PageContextDep) -> Response:
     """The webhooks, each with its newest delivery."""
-    return visit.page("settings/messages", webhooks=visit.services[WebhookService].with_newest_deliveries())
+    return ctx.render("settings/webhooks", webhooks=ctx.services[WebhookService].with_newest_deliveries())
 
 
-@form_route(router, _MESSAGES + "/new", "create_webhook")
-def create_webhook(visit: PageContextDep) -> Response:
+@form_route(router, _WEBHOOKS + "/new", "create_webhook")
+def create_webhook(ctx: PageContextDep) -> Response:
     """And show its secret, once."""
 
     def make() -> Response:
-        request = visit.fields(WebhookRequest, kinds=visit.form.get("kinds", "").split())
-        _, secret = visit.services[WebhookService].subscribe(visit.session, request.url, request.kinds)
-        return visit.page("settings/secret", kind="webhook", name=request.url, secret=secret, back=_MESSAGES)
+        request = ctx.parse_form(WebhookRequest, kinds=ctx.form.get("kinds", "").split())
+        _, secret = ctx.services[WebhookService].subscribe(ctx.session, request.url, request.kinds)
+        return ctx.render("settings/secret", kind="webhook", name=request.url, secret=secret, back=_WEBHOOKS)
 
-    return visit.take("settings/new_message", make)
+    return ctx.handle_form("settings/new_webhook", make)
 
 
-@form_route(router, _MESSAGES + "/{webhook}/try", "send_test_event")
-def send_test_event(webhook: Number, visit: PageContextDep) -> Response:
+@form_route(router, _WEBHOOKS + "/{webhook}/test", "send_test_event")
+def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
     """A message that says that it is only a try."""
-    return _ask(visit, "try", _MESSAGES, lambda: visit.services[WebhookService].send_test_event(webhook))
+    return _confirm_and_return(
+        ctx, "test-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].send_test_event(webhook)
+    )
 
 
-@form_route(router, _MESSAGES + "/{webhook}/removal", "delete_webhook")
-def delete_webhook(webhook: Number, visit: PageContextDep) -> Response:
+@form_route(router, _WEBHOOKS + "/{webhook}/removal", "delete_webhook")
+def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
     """Tell it nothing more."""
-    return _ask(visit, "remove-webhook", _MESSAGES, lambda: visit.services[WebhookService].remove(webhook))
+    return _confirm_and_return(
+        ctx, "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(webhook)
+    )
 
 
-def _require_fresh(visit: PageContext) -> None:
+def _require_fresh(ctx: PageContext) -> None:
     """Before anything is typed; the services ask again."""
-    require_fresh(visit.session, visit.services.clock.now_unix_s())
+    require_fresh(ctx.session, ctx.services.clock.now_unix_s())
 
 
-def _account(visit: PageContext) -> dict[str, object]:
-    session, passkeys = visit.session, get_passkey_service(visit.services)
-    user = None if session.user is None else visit.services[UserService].get(session.user)
+def _account(ctx: PageContext) -> dict[str, object]:
+    session, passkeys = ctx.session, get_passkey_service(ctx.services)
+    user = None if session.user is None else ctx.services[UserService].get(session.user)
     return {
         "user": user,
         "is_possible": passkeys.is_possible,
-        "is_fresh": session.is_fresh(visit.services.clock.now_unix_s()),
+        "is_fresh": session.is_fresh(ctx.services.clock.now_unix_s()),
     }
 
 
-def _ask(visit: PageContext, question: str, back: str, do: Callable[[], None], **values: object) -> Response:
-    def do_and_go_back() -> str:
-        do()
+def _confirm_and_return(
+    ctx: PageContext, kind: str, back: str, perform: Callable[[], None], **values: object
+) -> Response:
+    def perform_and_return() -> str:
+        perform()
         return back
 
-    return visit.ask(question, back, do_and_go_back, **values)
+    return ctx.confirm(kind, back, perform_and_return, **values)
 
 
-def _role(visit: PageContext) -> dict[str, str | None]:
+def _role(ctx: PageContext) -> dict[str, str | None]:
     """One choice names both, as in the setting ``oidc_roles``: ``auditor``, or ``operator:0x…``."""
-    role, _, node = visit.form.get("role", "").partition(":")
+    role, _, node = ctx.form.get("role", "").partition(":")
     return {"role": role, "node": node or None}
 
 
-def _members(visit: PageContext) -> list[NodeResponse]:
-    with visit.reading() as whole:
-        return [each for each in whole.nodes.values() if each.admitted]
+def _members(ctx: PageContext) -> list[NodeResponse]:
+    with ctx.read_consortium() as consortium:
+        return [each for each in consortium.nodes.values() if each.admitted]
 
 
-def _link(visit: PageContext, user: UserResponse) -> Response:
-    ticket = visit.services[UserService].create_link(visit.session, user.user)
-    link = urljoin(visit.services[AppOptions].public_url, ticket.url)
-    return visit.page("settings/secret", kind="link", name=user.name, secret=link, back=_USERS)
+def _link_page(ctx: PageContext, user: UserResponse) -> Response:
+    ticket = ctx.services[UserService].create_link(ctx.session, user.user)
+    link = urljoin(ctx.services[AppOptions].public_url, ticket.url)
+    return ctx.render("settings/secret", kind="link", name=user.name, secret=link, back=_USERS)
 
 
-def _secret(visit: PageContext, token: TokenSecretResponse) -> Response:
-    return visit.page("settings/secret", kind="token", name=token.name, secret=token.secret, back=_ACCESS)
+def _secret_page(ctx: PageContext, token: TokenSecretResponse) -> Response:
+    return ctx.render("settings/secret", kind="token", name=token.name, secret=token.secret, back=_TOKENS)

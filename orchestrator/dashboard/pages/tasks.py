@@ -42,135 +42,137 @@ _ROWS = 20
 
 @router.get("/tasks", name="list_tasks")
 def show_tasks(
-    visit: PageContextDep, stage: Annotated[str, Query(max_length=20)] = "", before: Before = NEWEST
+    ctx: PageContextDep, stage: Annotated[str, Query(max_length=20)] = "", before: Before = NEWEST
 ) -> Response:
     """What runs, and what waits."""
-    with visit.reading() as whole:
+    with ctx.read_consortium() as consortium:
         found = [
-            each for each in whole.tasks.values() if each.task < before and stage in ("", whole.stage(each))
+            each
+            for each in consortium.tasks.values()
+            if each.task < before and stage in ("", consortium.stage(each))
         ]
         shown = found[:_ROWS]
         older = shown[-1].task if len(found) > _ROWS else None
-        return visit.page(
+        return ctx.render(
             "tasks/list",
-            whole=whole,
-            shown=shown,
+            consortium=consortium,
+            displayed=shown,
             older=older,
-            accuracies=load_accuracy_endpoints(whole, shown),
+            accuracies=load_accuracy_endpoints(consortium, shown),
         )
 
 
 @router.get("/tasks/{task}", name="get_task")
-def show_task(task: TaskInPath, visit: PageContextDep, before: Before = NEWEST) -> Response:
+def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) -> Response:
     """One task, with its newest rounds or those before a number."""
-    with visit.reading() as whole:
-        unit, found = whole.unit, whole.task(task)
+    with ctx.read_consortium() as consortium:
+        unit, found = consortium.unit, consortium.task(task)
         last = min(found.rounds_requested, before - 1)
         after = max(0, last - _ROWS)
-        states = whole.chain.rounds_after(task, after, last - after)[::-1]
+        states = consortium.chain.rounds_after(task, after, last - after)[::-1]
         notes = load_absence_notes(unit, task, after + 1, last)
-        return visit.page(
+        return ctx.render(
             "tasks/task",
-            whole=whole,
+            consortium=consortium,
             task=found,
-            **load_spec_context(visit, found),
+            **load_spec_context(ctx, found),
             rounds=[
-                (build_round_response(unit, each, {}, whole.now_unix_s), build_absences(each, notes))
+                (build_round_response(unit, each, {}, consortium.now_unix_s), build_absences(each, notes))
                 for each in states
             ],
             older=after + 1 if after else None,
-            curve=load_accuracy_curve(whole, found),
-            approvals=whole.chain.approvals(task),
-            refusals={each.node: each for each in load_comments(unit, visit.session, [(task, 0)])},
+            curve=load_accuracy_curve(consortium, found),
+            approvals=consortium.chain.approvals(task),
+            refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
         )
 
 
 @form_route(router, "/tasks/{task}/pause", "pause_task")
-def pause(task: TaskInPath, visit: PageContextDep) -> Response:
+def pause(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft the order."""
-    return _draft_action(visit, Pause(task=task))
+    return _draft_action(ctx, Pause(task=task))
 
 
 @form_route(router, "/tasks/{task}/unpause", "unpause_task")
-def unpause(task: TaskInPath, visit: PageContextDep) -> Response:
+def unpause(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft the order."""
-    return _draft_action(visit, Unpause(task=task))
+    return _draft_action(ctx, Unpause(task=task))
 
 
 @form_route(router, "/tasks/{task}/cancel", "cancel_task")
-def cancel(task: TaskInPath, visit: PageContextDep) -> Response:
+def cancel(task: TaskInPath, ctx: PageContextDep) -> Response:
     """Draft the order."""
-    return _draft_action(visit, Cancel(task=task))
+    return _draft_action(ctx, Cancel(task=task))
 
 
 @form_route(router, "/tasks/{task}/approval", "decline_task")
-def review_task(task: TaskInPath, visit: PageContextDep) -> Response:
-    """What a task would do with a network's records. Its own key approves; here it can say no."""
-    node = visit.session.node
-    assert node is not None, "only operators may"
+def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
+    """What a task would perform with a network's records. Its own key approves; here it can say no."""
+    node = ctx.session.node
+    assert node is not None, "this operation is restricted to operators"
 
     def decline() -> str:
-        visit.services[CommentService].decline(visit.session, task, node, visit.fields(CommentRequest))
+        ctx.services[CommentService].decline(ctx.session, task, node, ctx.parse_form(CommentRequest))
         return f"/tasks/{task}/approval"
 
-    with visit.reading() as whole:
-        found, refusals = whole.task(task), load_comments(whole.unit, visit.session, [(task, 0)])
+    with ctx.read_consortium() as consortium:
+        found, refusals = consortium.task(task), load_comments(consortium.unit, ctx.session, [(task, 0)])
     refusal = next(iter(refusals), None)
-    return visit.take(
-        "tasks/approval", decline, task=found, refusal=refusal, **load_spec_context(visit, found)
+    return ctx.handle_form(
+        "tasks/approval", decline, task=found, refusal=refusal, **load_spec_context(ctx, found)
     )
 
 
-@router.get("/tasks/{task}/record", name="get_processing_record")
-def show_record(task: TaskInPath, visit: PageContextDep) -> Response:
+@router.get("/tasks/{task}/processing-record", name="get_processing_record")
+def show_processing_record(task: TaskInPath, ctx: PageContextDep) -> Response:
     """The record of processing activities, to be printed."""
-    store, options = visit.services[ArtifactService].store, visit.services[AppOptions]
-    with visit.reading() as whole:
-        return visit.page(
-            "tasks/record",
-            whole=whole,
-            task=whole.task(task),
-            record=build_processing_record(whole.unit, store, options, task),
-            privacy=load_privacy_spent(whole.unit, task),
-            withdrawals=list_related_withdrawals(whole.unit, task=task),
+    store, options = ctx.services[ArtifactService].store, ctx.services[AppOptions]
+    with ctx.read_consortium() as consortium:
+        return ctx.render(
+            "tasks/processing_record",
+            consortium=consortium,
+            task=consortium.task(task),
+            record=build_processing_record(consortium.unit, store, options, task),
+            privacy=load_privacy_spent(consortium.unit, task),
+            withdrawals=list_related_withdrawals(consortium.unit, task=task),
         )
 
 
 @router.get("/tasks/{task}/evidence.zip", name="export_evidence")
-def export_evidence(task: TaskInPath, visit: PageContextDep) -> Response:
+def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
     """What ``collegium verify --bundle`` checks."""
-    pieces = visit.services[EvidenceService].bundle(task)
-    return stream_download(visit.request, visit.session, pieces, f"evidence-task-{task}.zip", MEDIA_TYPE)
+    chunks = ctx.services[EvidenceService].bundle(task)
+    return stream_download(ctx.request, ctx.session, chunks, f"evidence-task-{task}.zip", MEDIA_TYPE)
 
 
-def load_spec_context(visit: PageContext, task: TaskResponse) -> dict[str, Any]:
+def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
     """A task's ``spec`` and the parts of its ``example``. One that was ordered past the hub may have none."""
     spec: TaskSpec | None
     try:
-        spec = load_spec(visit.services[ArtifactService].store, task.spec_digest)
+        spec = load_spec(ctx.services[ArtifactService].store, task.spec_digest)
     except (OrchestratorError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
 
 
-def load_accuracy_curve(whole: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
+def load_accuracy_curve(consortium: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
     """By round, the evaluations of a task's own models that can be compared with the newest one's."""
-    return whole.unit[EvaluationRepository].curves([task])[task.task]
+    return consortium.unit[EvaluationRepository].curves([task])[task.task]
 
 
 def load_accuracy_endpoints(
-    whole: Consortium, tasks: Sequence[TaskResponse]
+    consortium: Consortium, tasks: Sequence[TaskResponse]
 ) -> dict[int, list[EvaluationResponse]]:
     """By task, the first and the last of its curve."""
-    curves = whole.unit[EvaluationRepository].curves(tasks, first_and_last_only=True)
+    curves = consortium.unit[EvaluationRepository].curves(tasks, first_and_last_only=True)
     return {task: list(points.values()) for task, points in curves.items()}
 
 
-def _draft_action(visit: PageContext, call: Pause | Unpause | Cancel) -> Response:
-    with visit.reading() as whole:
-        name = whole.task(call.task).name or call.task
+def _draft_action(ctx: PageContext, call: Pause | Unpause | Cancel) -> Response:
+    with ctx.read_consortium() as consortium:
+        name = consortium.task(call.task).name or call.task
 
     def draft() -> str:
-        return get_action_path(visit.services[GovernanceActionService].change_task(call, None).action)
+        return get_action_path(ctx.services[GovernanceActionService].change_task(call, None).action)
 
-    return visit.ask(call.kind, f"/tasks/{call.task}", draft, name=name)
+    return ctx.confirm(call.kind, f"/tasks/{call.task}", draft, name=name)

@@ -16,38 +16,38 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 
 @form_route(router, "/new", "report_withdrawal")
-def declare(visit: PageContextDep) -> Response:
+def report_withdrawal(ctx: PageContextDep) -> Response:
     """With the figures that `collegium hospital withdraw` has printed."""
-    node = visit.session.node
-    assert node is not None, "only operators may"
+    node = ctx.session.node
+    assert node is not None, "this operation is restricted to operators"
 
-    def do() -> str:
-        said = visit.fields(WithdrawalRequest).model_dump()
-        visit.request.state.about["task"] = said["task"]
-        return f"/withdrawals/{visit.services[WithdrawalService].report(visit.session, node, **said).id}"
+    def perform() -> str:
+        said = ctx.parse_form(WithdrawalRequest).model_dump()
+        ctx.request.state.about["task"] = said["task"]
+        return f"/withdrawals/{ctx.services[WithdrawalService].report(ctx.session, node, **said).id}"
 
-    with visit.reading() as whole:
-        tasks = [each for each in whole.tasks.values() if each.rounds_requested]
-    return visit.take("networks/withdraw", do, tasks=tasks)
+    with ctx.read_consortium() as consortium:
+        tasks = [each for each in consortium.tasks.values() if each.rounds_requested]
+    return ctx.handle_form("withdrawals/new", perform, tasks=tasks)
 
 
 @router.get("/{number}", name="get_withdrawal")
-def show_withdrawal(number: Number, visit: PageContextDep) -> Response:
+def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
     """Which models follow from the records, and what was done."""
-    with visit.reading() as whole:
-        found = load_withdrawal(whole.unit, number, visit.session.node)
-        return visit.page("networks/withdrawal", whole=whole, withdrawal=found)
+    with ctx.read_consortium() as consortium:
+        found = load_withdrawal(consortium.unit, number, ctx.session.node)
+        return ctx.render("withdrawals/withdrawal", consortium=consortium, withdrawal=found)
 
 
 @form_route(router, "/{number}/remedy", "record_remedy")
-def record_remedy(number: Number, visit: PageContextDep) -> Response:
+def record_remedy(number: Number, ctx: PageContextDep) -> Response:
     """The admin's word."""
 
-    def do() -> str:
-        visit.services[WithdrawalService].record_remedy(number, **visit.fields(RemedyRequest).model_dump())
+    def perform() -> str:
+        ctx.services[WithdrawalService].record_remedy(number, **ctx.parse_form(RemedyRequest).model_dump())
         return f"/withdrawals/{number}"
 
-    with visit.reading() as whole:
-        found = load_withdrawal(whole.unit, number)
-        later = [each for each in whole.tasks.values() if each.task > found.task]
-    return visit.take("networks/remedy", do, withdrawal=found, tasks=later)
+    with ctx.read_consortium() as consortium:
+        found = load_withdrawal(consortium.unit, number)
+        later = [each for each in consortium.tasks.values() if each.task > found.task]
+    return ctx.handle_form("withdrawals/remedy", perform, withdrawal=found, tasks=later)

@@ -1,5 +1,5 @@
-// Draws the share of right answers after each round. `data-chart` holds {locale, points: [{name, round, value, low, high}]}.
-// Tooltips are drawn on the canvas: HTML tooltips need inline styles, which the page's policy forbids.
+// Draws accuracy by round with its confidence band. `data-chart` holds {locale, points: [{name, value, low, high}]}.
+// Tooltips are drawn on the canvas: HTML tooltips need inline styles, which the Content Security Policy forbids.
 "use strict";
 (function () {
   const drawn = new Map(); // element -> {chart, key}

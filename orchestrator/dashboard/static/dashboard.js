@@ -1,12 +1,12 @@
-// What a page does between two answers of the server: it stays current, and shows times in its reader's zone.
-// All pages work without this file; passkeys and the chart have their own.
+// Progressive enhancements: live updates, local times, copy and print buttons.
+// Pages work without this file. Passkeys and charts have their own scripts.
 "use strict";
 (function () {
-  const MIN_PAUSE_MS = 1000; // between two readings, however much happens
-  const AGE_MS = 20000; // times left go stale without any event
+  const MIN_INTERVAL_MS = 1000; // minimum time between refreshes
+  const POLL_MS = 20000; // refresh even without events, to keep countdowns current
   const RETRY_MS = 3000;
 
-  // --- done to a page before it is shown, and to its next state before that is merged in
+  // --- Post-processing, applied on load and to each refreshed page before it is merged in
 
   const locale = navigator.languages.find((each) => each.startsWith(document.documentElement.lang)) || document.documentElement.lang;
   const day = { day: "numeric", month: "short", year: "numeric" };
@@ -14,15 +14,15 @@
 
   function prepare(root) {
     const now = new Date();
-    const isPaper = root.querySelector(".paper") !== null; // is read on another day
+    const isPrintable = root.querySelector(".printable") !== null; // printed reports always show the year
     for (const element of root.querySelectorAll("time[datetime]")) {
       const when = new Date(element.dateTime);
       const form = element.dataset.form;
       const options = form === "day" ? { ...day } : { ...day, ...minute, second: form === "second" ? "2-digit" : undefined };
-      if (!isPaper && when.getFullYear() === now.getFullYear()) delete options.year;
+      if (!isPrintable && when.getFullYear() === now.getFullYear()) delete options.year;
       element.textContent = when.toLocaleString(locale, options);
     }
-    // On a phone a row is a block, and each cell needs its column's name.
+    // On small screens rows are stacked, so each cell needs its column's name as a label.
     for (const table of root.querySelectorAll("table.stacks")) {
       const names = [...table.tHead.rows[0].cells].map((cell) => cell.textContent.trim());
       for (const row of table.tBodies[0].rows) {
@@ -35,37 +35,37 @@
 
   prepare(document);
 
-  // --- small helps
+  // --- Buttons and inputs
 
   document.addEventListener("click", (event) => {
     if (event.target.closest("[data-print]")) window.print();
     const button = event.target.closest("[data-copy]");
     if (!button) return;
     const toast = document.querySelector("[data-toast]");
-    const byHand = () => window.prompt("", button.dataset.copy); // plain http has no clipboard
-    if (!navigator.clipboard) return byHand();
+    const copyManually = () => window.prompt("", button.dataset.copy); // the Clipboard API requires HTTPS
+    if (!navigator.clipboard) return copyManually();
     navigator.clipboard.writeText(button.dataset.copy).then(() => {
       toast.textContent = toast.dataset.toast;
       window.setTimeout(() => (toast.textContent = ""), 2000);
-    }, byHand);
+    }, copyManually);
   });
 
-  // A file's text goes into a field, so that the form is like any other.
+  // Copy a selected file into a text field, so that the form needs no multipart encoding.
   document.addEventListener("change", async (event) => {
     const into = event.target.dataset.readInto;
     if (into && event.target.files.length) document.getElementById(into).value = await event.target.files[0].text();
   });
 
-  window.addEventListener("beforeprint", () => document.querySelectorAll(".paper details").forEach((each) => (each.open = true)));
+  window.addEventListener("beforeprint", () => document.querySelectorAll(".printable details").forEach((each) => (each.open = true)));
 
-  // --- staying current
+  // --- Live updates
 
   const status = document.querySelector("[data-live]");
   if (!status) return;
   const main = document.querySelector("main");
   let stream = null;
   let timer = 0;
-  let isReading = false;
+  let isRefreshing = false;
   let isStale = false;
   let hasTyped = false;
 
@@ -77,10 +77,10 @@
     for (const each of status.children) each.hidden = each.dataset.state !== state;
   }
 
-  const keeping = {
+  const morphOptions = {
     morphStyle: "innerHTML",
     callbacks: {
-      // What the reader has opened, and typed, is theirs.
+      // Preserve open <details> elements, charts and forms that the user has edited.
       beforeAttributeUpdated: (name) => name !== "open",
       beforeNodeMorphed(before, after) {
         if (before.id && before.id === after.id && before.matches("[data-chart]")) {
@@ -92,46 +92,46 @@
     },
   };
 
-  async function read() {
+  async function refresh() {
     isStale = true;
-    if (isReading || document.hidden) return;
-    isReading = true;
+    if (isRefreshing || document.hidden) return;
+    isRefreshing = true;
     isStale = false;
     window.clearTimeout(timer);
-    let pause = AGE_MS;
+    let delay = POLL_MS;
     try {
-      const answer = await fetch(window.location.href, { signal: AbortSignal.timeout(AGE_MS) });
-      if (answer.status === 401 && !hasTyped) return window.location.reload();
-      if (!answer.ok) throw answer;
-      const next = new DOMParser().parseFromString(await answer.text(), "text/html");
+      const response = await fetch(window.location.href, { signal: AbortSignal.timeout(POLL_MS) });
+      if (response.status === 401 && !hasTyped) return window.location.reload();
+      if (!response.ok) throw response;
+      const next = new DOMParser().parseFromString(await response.text(), "text/html");
       prepare(next);
-      Idiomorph.morph(main, [...next.querySelector("main").childNodes], keeping);
+      Idiomorph.morph(main, [...next.querySelector("main").childNodes], morphOptions);
       document.dispatchEvent(new CustomEvent("page-changed"));
       if (stream === null || stream.readyState === EventSource.CLOSED) listen();
       else if (stream.readyState === EventSource.OPEN) show("live");
     } catch (error) {
       show(error.status === 401 ? "ended" : "lost");
-      pause = error.status === 401 || error.status === 429 ? AGE_MS : RETRY_MS;
+      delay = error.status === 401 || error.status === 429 ? POLL_MS : RETRY_MS;
     }
-    timer = window.setTimeout(read, pause);
+    timer = window.setTimeout(refresh, delay);
     window.setTimeout(() => {
-      isReading = false;
-      if (isStale) read();
-    }, MIN_PAUSE_MS);
+      isRefreshing = false;
+      if (isStale) refresh();
+    }, MIN_INTERVAL_MS);
   }
 
   function listen() {
     stream = new EventSource("/stream");
-    stream.onopen = stream.onmessage = read;
+    stream.onopen = stream.onmessage = refresh;
     stream.onerror = () => {
       if (status.dataset.live !== "ended") show("lost");
       window.clearTimeout(timer);
-      timer = window.setTimeout(read, RETRY_MS);
+      timer = window.setTimeout(refresh, RETRY_MS);
     };
   }
 
-  // A browser has few connections to one host: a tab that nobody looks at gives its own back.
-  document.addEventListener("visibilitychange", () => (document.hidden ? stream?.close() : read()));
+  // Browsers limit connections per host, so hidden tabs close their event stream.
+  document.addEventListener("visibilitychange", () => (document.hidden ? stream?.close() : refresh()));
   window.addEventListener("pagehide", () => stream?.close());
   if (!document.hidden) listen();
 })();

@@ -1,4 +1,4 @@
-// A form with `data-passkey` asks the browser for a passkey's answer, and is then sent like any other.
+// Runs the WebAuthn ceremony for forms with `data-passkey`, then submits the form with the credential.
 "use strict";
 for (const form of document.querySelectorAll("form[data-passkey]")) {
   form.addEventListener("submit", async (event) => {
@@ -7,11 +7,11 @@ for (const form of document.querySelectorAll("form[data-passkey]")) {
     failure.hidden = true;
     try {
       const optionsJSON = await (await fetch(form.dataset.options)).json();
-      const ask = form.dataset.passkey === "add" ? SimpleWebAuthnBrowser.startRegistration : SimpleWebAuthnBrowser.startAuthentication;
-      form.elements.answer.value = JSON.stringify(await ask({ optionsJSON }));
+      const start = form.dataset.passkey === "add" ? SimpleWebAuthnBrowser.startRegistration : SimpleWebAuthnBrowser.startAuthentication;
+      form.elements.credential.value = JSON.stringify(await start({ optionsJSON }));
       form.submit();
     } catch (error) {
-      failure.hidden = false; // cancelled, or this device has none
+      failure.hidden = false; // the user cancelled, or the device has no passkey
     }
   });
 }

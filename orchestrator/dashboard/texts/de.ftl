@@ -1,687 +1,691 @@
-### The same in German: the same ids, with the same variables.
+### The dashboard's German messages, in Project Fluent syntax, grouped by the template that uses them.
+### Messages named summary-* appear below a page's title. Every language defines the same ids and variables.
 
 ## base.html
 
 skip = Zum Inhalt springen
-pages = Seiten
-live = Aktuell
-live-lost = Die Verbindung zur Zentrale ist unterbrochen. Was Sie sehen, kann veraltet sein. Neuer Versuch …
-live-ended = Ihre Sitzung ist beendet. Ihre Eingaben sind noch da.
-sign-in-elsewhere = In einem neuen Tab anmelden
-theme = Zwischen hell und dunkel wechseln
+navigation = Hauptnavigation
+live = Live
+live-lost = Verbindung zum Hub unterbrochen. Diese Seite ist möglicherweise veraltet. Verbindung wird wiederhergestellt …
+live-ended = Ihre Sitzung ist abgelaufen. Ihre Eingaben bleiben erhalten.
+sign-in-new-tab = In neuem Tab anmelden
+theme = Dunkles Design umschalten
 sign-out = Abmelden
 copied = Kopiert
-place-overview = Überblick
-place-own = Ihr Verbund
-place-networks = Verbünde
-place-tasks = Aufgaben
-place-models = Modelle
-place-council = Rat
-place-ledger = Punktebuch
-place-audit = Prüfprotokoll
-place-settings = Einstellungen
-role-admin = Verwaltung
-role-operator = Betrieb
-role-auditor = Prüfung
+nav-overview = Übersicht
+nav-own = Ihr Verbund
+nav-networks = Verbünde
+nav-tasks = Aufgaben
+nav-models = Modelle
+nav-council = Rat
+nav-ledger = Ledger
+nav-audit = Audit-Log
+nav-settings = Einstellungen
+role-admin = Administrator
+role-operator = Operator
+role-auditor = Auditor
 role-coordinator = Rundenkoordinator
-role-host = Auf dem Rechner der Zentrale
-role-none = Unbekannt
+role-host = Hub-Server
+role-none = Nicht angemeldet
 unit-days = { $n ->
-        [one] 1 Tag
-       *[other] { $n } Tage
+        [one] 1 Tag
+       *[other] { $n } Tage
     }
-unit-hours = { $n } Std.
-unit-minutes = { $n } Min.
-unit-seconds = { $n } s
+unit-hours = { $n } Std.
+unit-minutes = { $n } Min.
+unit-seconds = { $n } s
 list-and = { $first } und { $last }
 list-more = { $n } weitere
-list-none = niemand
+list-none = keine
 
 ## ui.html
 
-print = Drucken oder als PDF sichern
-key-of = Der Schlüssel von { $network }
+print = Drucken oder als PDF speichern
+node-key-of = Node-Schlüssel von { $network }
 task-n = Aufgabe { $n }
 task-round = { $task }, Runde { $round }
 round-n = Runde { $n }
-before-training = Vorher
+baseline = Baseline
 copy = Kopieren
-for-machines = Für eine Prüfung per Maschine
-refused = Das wurde nicht ausgeführt.
-leave = So lassen
-older = Ältere
-refused-invalid_field = Bitte prüfen Sie das markierte Feld.
-refused-name_taken = Diesen Namen hat schon jemand.
-refused-wrong_check_number = Die Prüfzahl stimmt nicht. Lassen Sie sie noch einmal vorlesen. Weicht sie weiter ab, sind das nicht die Schlüssel dieses Verbunds.
-refused-bad_passkey = Der Passkey wurde nicht angenommen.
-refused-bad_signature = Eine Unterschrift in der Datei stammt von keinem Mitglied.
-refused-invalid_governance_action = Das ist keine gültige Datei eines Beschlusses.
-refused-other_action = Diese Datei gehört zu einem anderen Beschluss.
-refused-unauthenticated = Damit sind Sie nicht angemeldet.
-refused-not_allowed = Das dürfen Sie nicht.
-refused-not_found = Was Sie genannt haben, gibt es nicht.
-refused-conflict = Das passt nicht zum jetzigen Stand.
-refused-unavailable = Das geht im Moment nicht.
-refused-webhook_refused = An diese Adresse können keine Nachrichten gehen.
-refused-initial_adapter_is_affected = Diese Aufgabe beginnt mit einem Modell, das aus den widerrufenen Daten gelernt hat.
+technical-details = Technische Details
+request-failed = Die Anfrage ist fehlgeschlagen.
+cancel = Abbrechen
+older = Ältere anzeigen
+error-invalid_field = Prüfen Sie das markierte Feld.
+error-name_taken = Dieser Name ist bereits vergeben.
+error-wrong_check_number = Die Prüfnummer stimmt nicht überein. Lassen Sie sie erneut vorlesen. Weicht sie weiterhin ab, gehören die Schlüssel nicht zu diesem Verbund.
+error-bad_passkey = Der Passkey wurde nicht akzeptiert.
+error-bad_signature = Die Datei enthält eine Signatur, die von keinem Ratsmitglied stammt.
+error-invalid_governance_action = Dies ist keine gültige Datei einer Governance-Aktion.
+error-other_action = Diese Datei gehört zu einer anderen Governance-Aktion.
+error-unauthenticated = Die Anmeldung ist fehlgeschlagen.
+error-not_allowed = Dazu fehlt Ihnen die Berechtigung.
+error-not_found = Der angeforderte Eintrag wurde nicht gefunden.
+error-conflict = Die Anfrage widerspricht dem aktuellen Zustand.
+error-unavailable = Der Dienst ist vorübergehend nicht verfügbar.
+error-webhook_refused = An diese URL können keine Webhooks zugestellt werden.
+error-initial_adapter_is_affected = Der initiale Adapter dieser Aufgabe wurde mit den widerrufenen Datensätzen trainiert.
 
-## ask.html
+## confirm.html
 
-reason = Warum?
-reason-hint = Schreiben Sie nichts über Patientinnen und Patienten.
-ask-council = Sie bereiten einen Beschluss vor. Er gilt, sobald die Mitglieder des Rats ihn unterschrieben haben.
-ask-dismiss = { $name } ausschließen?
-lead-ask-dismiss = Der Verbund verliert sofort den Zugang zur Zentrale, auch während einer Runde, und wird nicht mehr gezogen. Seine Punkte behält er, seine Beiträge bleiben in den Modellen. Gehört ihm seine Gruppe, wird deren noch nicht ausgezahlte Vergütung zurückgehalten.
-ask-dismiss-yes = Ausschluss vorbereiten
-ask-refuse = { $name } ablehnen?
-lead-ask-refuse = Der Verbund bleibt draußen. Mit einer neuen Einladung kann er wieder anfragen.
-ask-refuse-yes = Ablehnen
-ask-pause = { $name } anhalten?
-lead-ask-pause = Eine offene Runde endet ohne Ergebnis, und niemand hat Schuld daran. Das letzte Modell bleibt.
-ask-pause-yes = Pause vorbereiten
-ask-unpause = { $name } fortsetzen?
-lead-ask-unpause = Die nächste Runde beginnt beim letzten Modell.
-ask-unpause-yes = Vorbereiten
-ask-cancel = { $name } endgültig beenden?
-lead-ask-cancel = Eine offene Runde läuft zu Ende. Keine weitere beginnt. Das lässt sich nicht zurücknehmen.
-ask-cancel-yes = Ende vorbereiten
-ask-void = Die Punkte von Runde { $round } zurücknehmen?
-lead-ask-void = Ihr Modell und ihre Verstöße bleiben. Das lässt sich nicht zurücknehmen.
-ask-void-yes = Vorbereiten
-ask-waive = { $name } die Strafe erlassen?
-lead-ask-waive = Der Verbund erhält zurück, was von seiner Kaution einbehalten wurde. Der Verstoß bleibt vermerkt.
-ask-waive-yes = Erlass vorbereiten
-ask-upheld = Den Verstoß von { $name } bestehen lassen?
-lead-ask-upheld = Der Verbund liest Ihre Begründung. Der Verstoß wartet dann auf keine Entscheidung mehr.
-ask-upheld-yes = Bestehen lassen
-ask-explained = Was hat { $name } gehindert?
-lead-ask-explained = Die Verwaltung des Konsortiums liest das vor ihrer Entscheidung. Andere Verbünde lesen es nicht.
-ask-explained-yes = Absenden
-ask-discard = Diesen Beschluss verwerfen?
-lead-ask-discard = Die Zentrale vergisst ihn. Unterschriften, die jemand aufbewahrt hat, gelten bis zu seinem Ablauf.
-ask-discard-yes = Verwerfen
-ask-check = Das ganze Protokoll neu prüfen?
-lead-ask-check = Die Zentrale liest jeden Eintrag noch einmal. Bei einem langen Protokoll dauert das einige Minuten.
-ask-check-yes = Prüfen
-ask-link = Einen Anmeldelink für { $name } erzeugen?
-lead-ask-link = Wer ihn öffnet, kann unter diesem Namen einen Passkey anlegen. Ging ein Passkey verloren, entfernen Sie diesen auch.
-ask-link-yes = Link erzeugen
-ask-remove-user = { $name } entfernen?
-lead-ask-remove-user = Sitzungen und Passkeys der Person enden, ebenso alle Zugänge, Einladungen und Webhooks, die sie angelegt hat. Wer seinen Passkey über einen Link dieser Person bekam, braucht einen neuen Link, außer Ihnen. Entfernen Sie die Person auch bei Ihrem Anmeldedienst, falls Sie einen nutzen.
-ask-remove-user-yes = Entfernen
-ask-remove-passkey = Diesen Passkey entfernen?
-lead-ask-remove-passkey = Niemand kann sich mehr damit anmelden, und andere Sitzungen der Person enden. Zugänge, Passkeys, Einladungen und Webhooks, die damit angelegt wurden, enden ebenfalls.
-ask-remove-passkey-yes = Entfernen
-ask-rotate = Diesen Zugang erneuern?
-lead-ask-rotate = Sie erhalten ein neues Geheimnis. Das alte ist sofort wertlos: Halten Sie die Einstellungen des Programms bereit.
-ask-rotate-yes = Erneuern
-ask-revoke = Diesen Zugang entziehen?
-lead-ask-revoke = Das Programm, das ihn nutzt, ist sofort ausgesperrt. Zugänge, Passkeys, Einladungen und Webhooks, die damit angelegt wurden, enden ebenfalls.
-ask-revoke-yes = Entziehen
-ask-try = Eine Nachricht zur Probe senden?
-lead-ask-try = Sie sagt, dass sie nur eine Probe ist.
-ask-try-yes = Senden
-ask-remove-webhook = Diesem System nichts mehr melden?
-lead-ask-remove-webhook = Nachrichten, die es noch nicht angenommen hat, entfallen.
-ask-remove-webhook-yes = Entfernen
+reason = Begründung
+reason-hint = Geben Sie keine Patientendaten ein.
+needs-council = Damit entwerfen Sie eine Governance-Aktion. Sie wird wirksam, sobald genügend Ratsmitglieder signiert haben.
+confirm-dismiss = { $name } ausschließen?
+summary-confirm-dismiss = Der Verbund verliert sofort den Zugriff auf den Hub, auch während einer Runde, und wird nicht mehr ausgelost. Er behält seine Punkte, und seine Beiträge bleiben in den Modellen. Ist er Eigentümer seiner Gruppe, werden deren nicht abgerufene Auszahlungen zurückgehalten.
+confirm-dismiss-submit = Ausschluss entwerfen
+confirm-refuse = { $name } ablehnen?
+summary-confirm-refuse = Der Verbund wird nicht aufgenommen. Mit einer neuen Einladung kann er den Beitritt erneut beantragen.
+confirm-refuse-submit = Antrag ablehnen
+confirm-pause = { $name } pausieren?
+summary-confirm-pause = Eine offene Runde wird abgebrochen, ohne dass Verstöße erfasst werden. Das neueste Modell bleibt erhalten.
+confirm-pause-submit = Aktion entwerfen
+confirm-unpause = { $name } fortsetzen?
+summary-confirm-unpause = Die nächste Runde beginnt mit dem neuesten Modell.
+confirm-unpause-submit = Aktion entwerfen
+confirm-cancel = { $name } vorzeitig beenden?
+summary-confirm-cancel = Eine offene Runde läuft zu Ende, weitere Runden starten nicht. Dies kann nicht rückgängig gemacht werden.
+confirm-cancel-submit = Aktion entwerfen
+confirm-void = Runde { $round } annullieren?
+summary-confirm-void = Die Punkte der Runde entfallen. Ihr Modell und ihre Verstöße bleiben erhalten. Dies kann nicht rückgängig gemacht werden.
+confirm-void-submit = Aktion entwerfen
+confirm-waive = Strafe für { $name } erlassen?
+summary-confirm-waive = Der Verbund erhält die einbehaltene Sicherheitsleistung zurück. Der Verstoß bleibt vermerkt.
+confirm-waive-submit = Erlass entwerfen
+confirm-upheld = Verstoß von { $name } bestätigen?
+summary-confirm-upheld = Der Verbund kann Ihre Begründung lesen. Der Verstoß wird aus den offenen Entscheidungen entfernt.
+confirm-upheld-submit = Verstoß bestätigen
+confirm-explained = Verstoß von { $name } erklären
+summary-confirm-explained = Der Administrator des Konsortiums liest Ihre Erklärung vor der Entscheidung. Andere Verbünde sehen sie nicht.
+confirm-explained-submit = Erklärung senden
+confirm-discard = Diese Governance-Aktion verwerfen?
+summary-confirm-discard = Der Hub löscht seine Kopie. Anderswo gespeicherte Signaturen bleiben gültig, bis die Aktion abläuft.
+confirm-discard-submit = Verwerfen
+confirm-check = Audit-Log erneut prüfen?
+summary-confirm-check = Der Hub prüft jeden Eintrag. Bei einem großen Log kann das einige Minuten dauern.
+confirm-check-submit = Prüfung starten
+confirm-link = Anmeldelink für { $name } erstellen?
+summary-confirm-link = Wer den Link öffnet, kann einen Passkey für diesen Benutzer registrieren. Entfernen Sie einen verlorenen Passkey zusätzlich.
+confirm-link-submit = Link erstellen
+confirm-remove-user = { $name } entfernen?
+summary-confirm-remove-user = Damit werden die Sitzungen und Passkeys des Benutzers sowie alle von ihm erstellten API-Token, Einladungen und Webhooks widerrufen. Wer seinen Passkey über einen Link dieses Benutzers registriert hat, braucht einen neuen Link; Sie selbst ausgenommen. Entfernen Sie den Benutzer bei Single Sign-on auch beim Identity Provider.
+confirm-remove-user-submit = Entfernen
+confirm-remove-passkey = Diesen Passkey entfernen?
+summary-confirm-remove-passkey = Die Anmeldung damit ist nicht mehr möglich, und die anderen Sitzungen des Benutzers enden. Damit erstellte API-Token, Passkeys, Einladungen und Webhooks werden ebenfalls widerrufen.
+confirm-remove-passkey-submit = Entfernen
+confirm-rotate = Dieses API-Token rotieren?
+summary-confirm-rotate = Sie erhalten ein neues Secret, das alte wird sofort ungültig. Aktualisieren Sie anschließend die Anwendung, die es verwendet.
+confirm-rotate-submit = Token rotieren
+confirm-revoke = Dieses API-Token widerrufen?
+summary-confirm-revoke = Anwendungen, die es verwenden, verlieren sofort den Zugriff. Damit erstellte API-Token, Passkeys, Einladungen und Webhooks werden ebenfalls widerrufen.
+confirm-revoke-submit = Token widerrufen
+confirm-test-webhook = Testereignis senden?
+summary-confirm-test-webhook = Der Webhook erhält ein Ereignis, das als Test gekennzeichnet ist.
+confirm-test-webhook-submit = Testereignis senden
+confirm-remove-webhook = Diesen Webhook entfernen?
+summary-confirm-remove-webhook = Ausstehende Zustellungen werden verworfen.
+confirm-remove-webhook-submit = Entfernen
 
 ## audit.html
 
-lead-audit-empty = An dieser Zentrale ist noch nichts geschehen.
-lead-audit-checking = <strong>Die Zentrale prüft das Protokoll:</strong> bisher { $n } von { $all } Einträgen, ohne Befund.
-lead-audit-gap = <strong>{ $n ->
-        [one] Ein Eintrag ging
-       *[other] { $n } Einträge gingen
-    } verloren, als eine Sicherung eingespielt wurde; das Protokoll sagt es selbst.</strong> Die übrigen sind unverändert.
-lead-audit-whole = <strong>Das Protokoll ist unversehrt: Von { $n } Einträgen, die die Zentrale bis { $time } geprüft hat, wurde keiner geändert, und keiner fehlt.</strong>
-sealed-rows = { $n } von { $all } sind im gemeinsamen Register versiegelt.
-export-log = Protokoll exportieren
-check-again = Neu prüfen …
-check-yourself = Selbst prüfen
-check-yourself-is = Sie müssen der Zentrale nicht glauben. Exportieren Sie das Protokoll und führen Sie das auf einem beliebigen Rechner aus, mit Ihrem eigenen Weg zum gemeinsamen Register. Die Nachweise einer Aufgabe stehen auf ihrer Seite.
-user-or-word = Person oder Wort
+summary-audit-empty = Das Audit-Log enthält noch keine Einträge.
+summary-audit-checking = <strong>Prüfung läuft:</strong> { $n } von { $total } Einträgen geprüft, bisher ohne Befund.
+summary-audit-gap = <strong>Laut Log { $n ->
+        [one] ging 1 Eintrag
+       *[other] gingen { $n } Einträge
+    } beim Wiederherstellen eines Backups verloren.</strong> Alle anderen Einträge sind unverändert.
+summary-audit-intact = <strong>Das Audit-Log ist intakt.</strong> Geprüfte Einträge bis { $time }: { $n }, keiner verändert oder fehlend.
+summary-audit-changed = <strong>Integritätsprüfung fehlgeschlagen: Eintrag { $n } oder ein mit ihm verankerter Eintrag wurde verändert.</strong>
+summary-audit-missing = <strong>Integritätsprüfung fehlgeschlagen: Eintrag { $n } fehlt.</strong>
+anchored-rows = Auf der Blockchain verankert: { $n } von { $total }.
+export-log = Log exportieren
+verify-again = Erneut prüfen …
+verify-independently = Unabhängig prüfen
+verify-independently-hint = Um das Log zu prüfen, ohne dem Hub zu vertrauen, exportieren Sie es und führen Sie diesen Befehl auf einem beliebigen Rechner mit Ihrem eigenen RPC-Endpunkt aus. Das Nachweispaket einer Aufgabe finden Sie auf deren Seite.
+user-or-keyword = Benutzer oder Stichwort
 role = Rolle
-outcome-done = Ausgeführt
+outcome-done = Erfolgreich
 from-day = Von (UTC)
 to-day = Bis (UTC)
 search = Suchen
-did-what = Tat was
-who = Wer
-none-further = Keiner unter diesen Einträgen; ältere sind noch nicht durchsucht.
-none-found = Kein Eintrag passt dazu.
-lead-audit-changed = <strong>Das Protokoll ist nicht unversehrt: Eintrag { $n } oder ein mit ihm versiegelter wurde geändert.</strong>
-lead-audit-missing = <strong>Das Protokoll ist nicht unversehrt: Eintrag { $n } fehlt.</strong>
-did-invite_network = Lud einen Verbund ein
-did-enrol = Bat um Beitritt
-did-approve_enrolment = Nahm einen Beitrittsantrag an
-did-refuse_enrolment = Lehnte einen Beitrittsantrag ab
-did-end_enrolment = Bereitete einen Ausschluss vor
-did-admit_node = Bereitete eine Aufnahme vor
-did-create_task = Bereitete eine Aufgabe vor
-did-draft_task = Entwarf eine Aufgabe
-did-pause_task = Bereitete eine Pause vor
-did-unpause_task = Bereitete eine Fortsetzung vor
-did-cancel_task = Bereitete das Ende einer Aufgabe vor
-did-draft_action = Bereitete einen Beschluss vor
-did-submit_action = Reichte einen Beschluss ein
-did-sign_action = Unterschrieb einen Beschluss
-did-discard_action = Verwarf einen Beschluss
-did-approve_task = Stimmte einer Aufgabe zu
-did-decline_task = Lehnte eine Aufgabe ab
-did-revoke_task = Stieg aus einer Aufgabe aus
-did-rotate_signer = Wechselte den Schlüssel eines Verbunds
-did-explain_fault = Erklärte einen Verstoß
-did-uphold_fault = Ließ einen Verstoß bestehen
-did-propose = Nahm ein versiegeltes Update entgegen
-did-open_proposal = Entsiegelte ein Update
-did-commit = Nahm versiegelte Bewertungen entgegen
-did-reveal = Entsiegelte Bewertungen
-did-attest = Nahm eine Bestätigung entgegen
-did-report_absences = Vermerkte, wer fehlt
-did-create_grant = Ließ einen Verbund an die Dateien einer Runde
-did-put_artifact = Speicherte eine Datei
-did-put_task_template = Bot ein Basismodell an
-did-record_evaluation = Trug ein Testergebnis ein
-did-report_sites = Meldete seine Kliniken
-did-report_egress = Meldete, was eine Klinik verlassen hat
-did-publish_policy = Meldete seine Regeln
-did-report_withdrawal = Meldete einen Widerruf
-did-record_remedy = Hielt fest, was nach einem Widerruf getan wurde
-did-sign_in = Meldete sich mit einem Geheimnis an
-did-show_sign_in = Öffnete einen Anmeldelink
-did-sign_in_by_link = Meldete sich mit einem Link an
-did-sign_in_by_passkey = Meldete sich mit einem Passkey an
-did-finish_single_sign_on = Meldete sich über die Organisation an
-did-sign_in_node = Meldete sich mit dem Schlüssel eines Verbunds an
-did-sign_out = Meldete sich ab
-did-add_passkey = Legte einen Passkey an
-did-remove_passkey = Entfernte einen Passkey
-did-create_user = Fügte eine Person hinzu
-did-delete_user = Entfernte eine Person
-did-create_user_link = Erzeugte einen Anmeldelink für eine Person
-did-create_ticket = Erzeugte einen Anmeldelink
-did-dashboard_link = Erzeugte einen Anmeldelink auf dem Rechner der Zentrale
-did-create_token = Legte einen Zugang an
-did-rotate_token = Erneuerte einen Zugang
-did-revoke_token = Entzog einen Zugang
-did-create_webhook = Fügte ein System für Nachrichten hinzu
-did-delete_webhook = Entfernte ein System für Nachrichten
-did-verify_audit_log = Ließ das Protokoll prüfen
-did-restore = Spielte eine Sicherung ein
+operation = Vorgang
+user = Benutzer
+no-matches-on-page = Bisher keine Treffer. Ältere Einträge wurden noch nicht durchsucht.
+no-matches = Keine passenden Einträge.
+operation-invite_network = Verbund eingeladen
+operation-enrol = Beitritt beantragt
+operation-approve_enrolment = Beitrittsantrag genehmigt
+operation-refuse_enrolment = Beitrittsantrag abgelehnt
+operation-end_enrolment = Ausschluss entworfen
+operation-admit_node = Aufnahme entworfen
+operation-create_task = Anlage einer Aufgabe entworfen
+operation-draft_task = Aufgabe entworfen
+operation-pause_task = Pausierung einer Aufgabe entworfen
+operation-unpause_task = Fortsetzung einer Aufgabe entworfen
+operation-cancel_task = Beendigung einer Aufgabe entworfen
+operation-draft_action = Governance-Aktion entworfen
+operation-submit_action = Governance-Aktion eingereicht
+operation-sign_action = Governance-Aktion signiert
+operation-discard_action = Governance-Aktion verworfen
+operation-approve_task = Aufgabe zugestimmt
+operation-decline_task = Aufgabe abgelehnt
+operation-revoke_task = Zustimmung zu einer Aufgabe widerrufen
+operation-rotate_signer = Signaturschlüssel rotiert
+operation-explain_fault = Verstoß erklärt
+operation-uphold_fault = Verstoß bestätigt
+operation-propose = Versiegelten Vorschlag eingereicht
+operation-open_proposal = Vorschlag geöffnet
+operation-commit = Stimme verdeckt abgegeben
+operation-reveal = Stimme offengelegt
+operation-attest = Attestierung eingereicht
+operation-report_absences = Ausfälle gemeldet
+operation-create_grant = Zugriff auf Artefakte einer Runde gewährt
+operation-put_artifact = Artefakt hochgeladen
+operation-put_task_template = Aufgabenvorlage hinzugefügt
+operation-record_evaluation = Evaluierung erfasst
+operation-report_sites = Status der Kliniken gemeldet
+operation-report_egress = Ausgehende Daten gemeldet
+operation-publish_policy = Richtlinie veröffentlicht
+operation-report_withdrawal = Widerruf einer Einwilligung gemeldet
+operation-record_remedy = Maßnahme zu einem Widerruf erfasst
+operation-sign_in = Mit API-Token angemeldet
+operation-show_sign_in = Anmeldelink geöffnet
+operation-sign_in_by_link = Mit Link angemeldet
+operation-sign_in_by_passkey = Mit Passkey angemeldet
+operation-finish_single_sign_on = Mit Single Sign-on angemeldet
+operation-sign_in_node = Mit Node-Schlüssel angemeldet
+operation-sign_out = Abgemeldet
+operation-add_passkey = Passkey hinzugefügt
+operation-remove_passkey = Passkey entfernt
+operation-create_user = Benutzer hinzugefügt
+operation-delete_user = Benutzer entfernt
+operation-create_user_link = Anmeldelink für einen Benutzer erstellt
+operation-create_ticket = Anmeldelink erstellt
+operation-dashboard_link = Anmeldelink auf dem Hub-Server erstellt
+operation-create_token = API-Token erstellt
+operation-rotate_token = API-Token rotiert
+operation-revoke_token = API-Token widerrufen
+operation-create_webhook = Webhook hinzugefügt
+operation-delete_webhook = Webhook entfernt
+operation-verify_audit_log = Prüfung des Audit-Logs gestartet
+operation-restore = Backup wiederhergestellt
 
 ## alerts.html
 
-look = Ansehen
-alert-chain-never = Sie hat noch nichts gelesen. Prüfen Sie, ob ihr Worker läuft.
-alert-action = Ein Beschluss wartet auf den Rat
-alert-action-is = { $detail }. { $n ->
-        [one] Ein weiteres Mitglied muss
-       *[other] { $n } weitere Mitglieder müssen
-    } unterschreiben.
-alert-action-else = Sonst verfällt er am { $until }.
-alert-action-do = Unterschreiben lassen
-alert-enrolment = { $subject } möchte beitreten
-alert-enrolment-is = Seit { $since }. Seine Schlüssel müssen am Telefon verglichen werden; das dauert zwei Minuten.
-alert-enrolment-else = Entscheidet niemand, bleibt der Verbund draußen.
-alert-enrolment-do = Prüfen und entscheiden
-alert-fine = { $name } hat eine Strafe für Runde { $round }
-alert-fine-is = Ein Teil seiner Kaution für { $task } ist einbehalten.
-alert-fine-else = Entscheidet niemand, verliert der Verbund ihn am { $until }.
-alert-fine-do = Beurteilen
-alert-withdrawal = Bei { $name } wurde eine Einwilligung widerrufen
-alert-withdrawal-is = Der Verbund hat die Daten für { $task } verwendet.
-alert-withdrawal-else = Entscheidet niemand, bleiben die Modelle, wie sie sind, und ihre Unterlagen sagen das.
-alert-withdrawal-do = Entscheiden
-alert-approvals = { $task } braucht { $n ->
-        [one] einen weiteren Verbund
-       *[other] { $n } weitere Verbünde
+view = Ansehen
+alert-action = Eine Governance-Aktion benötigt Signaturen
+alert-action-detail = { $detail }. Es { $n ->
+        [one] fehlt noch 1 Signatur
+       *[other] fehlen noch { $n } Signaturen
+    }.
+alert-action-consequence = Andernfalls läuft sie am { $until } ab.
+alert-action-button = Signaturen einholen
+alert-enrolment = { $subject } beantragt den Beitritt
+alert-enrolment-detail = Eingegangen am { $since }. Prüfen Sie die Schlüssel telefonisch; das dauert etwa zwei Minuten.
+alert-enrolment-consequence = Bis zur Aufnahme kann der Verbund nicht teilnehmen.
+alert-enrolment-button = Antrag prüfen
+alert-fine = { $name } hat in Runde { $round } eine Strafe erhalten
+alert-fine-detail = Ein Teil der Sicherheitsleistung für { $task } wird einbehalten.
+alert-fine-consequence = Ohne Erlass verfällt der Betrag am { $until }.
+alert-fine-button = Strafe prüfen
+alert-withdrawal = Einwilligung bei { $name } widerrufen
+alert-withdrawal-detail = Der Verbund hat die betroffenen Datensätze in { $task } verwendet.
+alert-withdrawal-consequence = Bis eine Maßnahme erfasst ist, bleiben die Modelle unverändert, und ihre Compliance-Berichte weisen den offenen Widerruf aus.
+alert-withdrawal-button = Widerruf prüfen
+alert-approvals = { $task } benötigt noch { $n ->
+        [one] 1 Zustimmung
+       *[other] { $n } Zustimmungen
     }
-alert-approvals-is = Die Aufgabe wurde am { $since } angelegt.
-alert-approvals-else = Stimmt niemand zu, beginnt keine Runde.
-alert-approvals-do = Sehen, wer fehlt
-alert-paused = { $task } ist angehalten
-alert-paused-is = Der Rat hat sie angehalten, mehrere Runden nacheinander wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
-alert-paused-else = Entscheidet niemand, beginnt keine Runde.
-alert-paused-do = Entscheiden
-alert-approval_requested = An { $task } teilnehmen?
-alert-approval_requested-is = Sie sind seit { $since } gefragt.
-alert-approval_requested-else = Wenn Sie nicht antworten, müssen Sie nichts tun.
-alert-approval_requested-do = Lesen und entscheiden
-alert-own_fine = Sie haben eine Strafe für Runde { $round }
-alert-own_fine-is = Ein Teil Ihrer Kaution für { $task } ist einbehalten.
-alert-own_fine-else = Erlässt der Rat sie nicht, verlieren Sie ihn am { $until }.
-alert-own_fine-do = Sagen, was war
-alert-own_certificate = Erneuern Sie das Zertifikat Ihres Servers
-alert-own_certificate-is = Ihre Kliniken verbinden sich damit.
-alert-own_certificate-else = Sonst verlieren sie am { $until } die Verbindung.
-alert-own_certificate-do = So geht es
-alert-chain = Die Zentrale hört nichts vom gemeinsamen Register
-alert-chain-is = Diese Seiten zeigen den Stand vom { $since }. Prüfen Sie, ob der Worker der Zentrale läuft.
-alert-endpoint = Ein Weg zum gemeinsamen Register ist gestört
-alert-endpoint-is = Die Zentrale meldet: { $detail }
-alert-audit = Das Prüfprotokoll ist nicht unversehrt
-alert-audit-is = Bei Eintrag { $n } stimmt etwas nicht.
-alert-maintenance = Die Zentrale braucht Pflege
-alert-maintenance-is = Sie meldet: { $detail }
+alert-approvals-detail = Erstellt am { $since }.
+alert-approvals-consequence = Ohne genügend Zustimmungen startet keine Runde.
+alert-approvals-button = Zustimmungen ansehen
+alert-paused = { $task } ist pausiert
+alert-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
+alert-paused-consequence = Bis zur Fortsetzung startet keine Runde.
+alert-paused-button = Aufgabe ansehen
+alert-approval_requested = Zustimmung zu { $task } angefragt
+alert-approval_requested-detail = Angefragt am { $since }.
+alert-approval_requested-consequence = Ohne Ihre Zustimmung nimmt Ihr Verbund nicht teil.
+alert-approval_requested-button = Aufgabe prüfen
+alert-own_fine = Ihr Verbund hat in Runde { $round } eine Strafe erhalten
+alert-own_fine-detail = Ein Teil Ihrer Sicherheitsleistung für { $task } wird einbehalten.
+alert-own_fine-consequence = Ohne Erlass durch den Rat verfällt der Betrag am { $until }.
+alert-own_fine-button = Verstoß erklären
+alert-own_certificate = Erneuern Sie Ihr Serverzertifikat
+alert-own_certificate-detail = Ihre Kliniken benötigen es für die Verbindung.
+alert-own_certificate-consequence = Es läuft am { $until } ab; danach verlieren sie die Verbindung.
+alert-own_certificate-button = Anleitung ansehen
+alert-chain = Der Hub empfängt keine Blöcke von der Blockchain
+alert-chain-detail = Das Dashboard zeigt den Stand vom { $since }. Prüfen Sie, ob der Worker des Hubs läuft.
+alert-chain-never = Es wurden noch keine Blöcke indiziert. Prüfen Sie, ob der Worker des Hubs läuft.
+alert-endpoint = Ein RPC-Endpunkt ist gestört
+alert-endpoint-detail = Details: { $detail }
+alert-audit = Integritätsprüfung des Audit-Logs fehlgeschlagen
+alert-audit-detail = Das Problem liegt bei Eintrag { $n }.
+alert-maintenance = Der Hub benötigt Wartung
+alert-maintenance-detail = Details: { $detail }
 alert-late = Runde { $round } von { $task } ist überfällig
-alert-late-is = Ihre Zeit endete am { $since }, und die Zentrale hat sie nicht weitergeführt. Prüfen Sie, ob ihr Worker läuft.
-alert-coordinator = Der Koordinator der Runde { $round } von { $task } ist ausgefallen
-alert-coordinator-is = Die Zentrale startet es neu. { $detail }
-alert-webhook = Ein anderes System nimmt keine Nachrichten an
-alert-webhook-is = Der letzte Versuch: { $detail }
-alert-silent = Von { $name } ist nichts zu hören
-alert-silent-is = Zuletzt hat sich der Verbund am { $since } gemeldet.
-alert-site = { $subject } von { $name } braucht Aufmerksamkeit
-alert-site-is = { $detail }, seit { $since }.
-alert-certificate = Ein Zertifikat von { $name } läuft ab
-alert-certificate-is = Am { $until } verlieren seine Kliniken die Verbindung. Sein Betrieb muss es erneuern.
-problem-not_connected = Nicht verbunden
-problem-server_unreachable = Der Server des Verbunds antwortet nicht
-problem-stopped = Mit dem eigenen Schalter angehalten
-problem-policy_refused = Die eigenen Regeln haben die Arbeit abgelehnt
-problem-model_missing = Das Basismodell fehlt
-problem-failed = Die letzte Arbeit ist gescheitert
-problem-certificate_expiring = Das Zertifikat läuft bald ab
+alert-late-detail = Die Frist ist am { $since } abgelaufen, aber der Hub hat die Runde nicht fortgeführt. Prüfen Sie, ob sein Worker läuft.
+alert-coordinator = Der Koordinator für Runde { $round } von { $task } ist ausgefallen
+alert-coordinator-detail = Der Hub startet ihn neu. { $detail }
+alert-webhook = Webhook-Zustellungen schlagen fehl
+alert-webhook-detail = Letzter Versuch: { $detail }
+alert-silent = { $name } meldet sich nicht mehr
+alert-silent-detail = Letzter Kontakt: { $since }.
+alert-site = { $subject } ({ $name }) meldet ein Problem
+alert-site-detail = { $detail } (seit { $since }).
+alert-certificate = Ein Zertifikat von { $name } läuft bald ab
+alert-certificate-detail = Erneuert der Operator es nicht, verlieren die Kliniken am { $until } die Verbindung.
+site-problem-not_connected = Nicht verbunden
+site-problem-server_unreachable = Der Server des Verbunds ist nicht erreichbar
+site-problem-stopped = Von der Klinik gestoppt
+site-problem-policy_refused = Die Richtlinie hat den Job abgelehnt
+site-problem-model_missing = Das Basismodell fehlt
+site-problem-failed = Der letzte Job ist fehlgeschlagen
+site-problem-certificate_expiring = Das Zertifikat läuft bald ab
 
 ## ledger.html
 
-lead-ledger-own = <strong>Ihr Verbund hat { $points } Punkte.</strong>
-lead-ledger = <strong>Die meisten Punkte, { $points }, gingen an { $name }.</strong>
-lead-ledger-empty = <strong>Noch hat niemand Punkte.</strong> Sie kommen mit der ersten abgeschlossenen Runde.
-lead-ledger-fines = { $n ->
-        [one] Eine Strafe kann
+summary-ledger-own = <strong>Ihr Verbund hat { $points } Punkte.</strong>
+summary-ledger = <strong>Die meisten Punkte: { $name } mit { $points }.</strong>
+summary-ledger-empty = <strong>Noch keine Punkte.</strong> Punkte werden vergeben, sobald eine Runde final ist.
+summary-ledger-fines = { $n ->
+        [one] 1 Strafe kann
        *[other] { $n } Strafen können
     } noch erlassen werden.
-over-all-tasks = über alle Aufgaben
+across-all-tasks = über alle Aufgaben
 earned = Verdient
 faults = Verstöße
 newest-first = neueste zuerst
 fine-waived = { $amount } erlassen
 fine-open = { $amount } einbehalten
-fine-lost = { $amount } verloren
-recorded = Was die Zentrale ins gemeinsame Register eingetragen hat
-only-refused = Nur Abgewiesenes
-about = Betrifft
-when = Wann
-intent-refused = Abgewiesen
-intent-mined = Eingetragen
+fine-lost = { $amount } verfallen
+transactions = Transaktionen des Hubs
+only-refused = Nur abgelehnte
+subject = Betrifft
+time = Zeit
+intent-refused = Abgelehnt
+intent-mined = Im Block
 transaction = Transaktion
 block = Block
-intent-action = Ein Beschluss des Rats
-intent-anchor = Ein Siegel des Prüfprotokolls
-intent-request_round = Eine Runde begann
-intent-advance = Eine Runde ging weiter
-intent-book = Die Strafen einer Runde wurden gebucht
-intent-claim = Eine Auszahlung für Punkte
-intent-withdraw = Eine Kaution ging zurück
-intent-refund = Der Rest eines Budgets ging zurück
-intent-approval = Die Zustimmung von { $name }
-intent-revocation = { $name } stieg aus einer Aufgabe aus
-intent-rotation = Ein neuer Schlüssel von { $name }
-intent-proposal = Das versiegelte Update von { $name }
-intent-opening = Das Update von { $name }
-intent-commit = Die versiegelten Bewertungen von { $name }
-intent-reveal = Die Bewertungen von { $name }
-intent-attestation = Die Bestätigung von { $name }
+intent-action = Governance-Aktion
+intent-anchor = Verankerung des Audit-Logs
+intent-request_round = Runde angefordert
+intent-advance = Runde fortgeführt
+intent-book = Strafen gebucht
+intent-claim = Auszahlung
+intent-withdraw = Sicherheitsleistung zurückgezahlt
+intent-refund = Restbudget erstattet
+intent-approval = Zustimmung von { $name }
+intent-revocation = Zustimmung von { $name } widerrufen
+intent-rotation = Schlüsselrotation von { $name }
+intent-proposal = Versiegelter Vorschlag von { $name }
+intent-opening = Vorschlag von { $name } geöffnet
+intent-commit = Verdeckte Stimme von { $name }
+intent-reveal = Stimme von { $name } offengelegt
+intent-attestation = Attestierung von { $name }
 
 ## overview.html
 
-lead-decisions = <strong>{ $n ->
-        [one] Eine Sache wartet
-       *[other] { $n } Dinge warten
+summary-decisions = <strong>{ $n ->
+        [one] 1 Vorgang wartet
+       *[other] { $n } Vorgänge warten
     } auf Ihre Entscheidung.</strong>
-lead-decisions-of-others = <strong>{ $n ->
-        [one] Eine Sache wartet
-       *[other] { $n } Dinge warten
-    } auf eine Entscheidung.</strong>
-lead-training = { $n ->
-        [one] Ein Klinikverbund lehrt
-       *[other] { $n } Klinikverbünde lehren gemeinsam
-    } ein Sprachmodell; ihre Daten bleiben im Haus.
-lead-resting = Hier lehren Klinikverbünde gemeinsam ein Sprachmodell; ihre Daten bleiben im Haus. Gerade läuft keine Runde.
-lead-no-task = Es gibt noch keine Aufgabe.
-lead-no-network = Noch ist kein Verbund beigetreten.
-lead-problems = { $n ->
-        [one] Eine Sache ist
-       *[other] { $n } Dinge sind
-    } gestört.
-lead-calm = Nichts wartet auf eine Entscheidung, und nichts ist gestört.
+summary-decisions-of-others = <strong>{ $n ->
+        [one] 1 Entscheidung ist
+       *[other] { $n } Entscheidungen sind
+    } offen.</strong>
+summary-training = { $n ->
+        [one] 1 Klinikverbund trainiert
+       *[other] { $n } Klinikverbünde trainieren
+    } ein Sprachmodell. Patientendaten bleiben in den Kliniken.
+summary-idle = Derzeit läuft keine Runde.
+summary-no-task = Noch keine Aufgaben.
+summary-no-network = Noch ist kein Verbund beigetreten.
+summary-problems = { $n ->
+        [one] 1 Problem erfordert
+       *[other] { $n } Probleme erfordern
+    } Aufmerksamkeit.
+summary-no-alerts = Keine offenen Entscheidungen, keine Probleme.
 invite = Verbund einladen
 new-task = Neue Aufgabe
-waits-for-you = Wartet auf Sie
-waits = Wartet auf eine Entscheidung
-ends-first = das Dringendste zuerst
-round-of = Runde { $n } von { $all }
-rounds-done = { $n } von { $all ->
+your-decisions = Ihre offenen Entscheidungen
+pending-decisions = Offene Entscheidungen
+most-urgent-first = dringendste zuerst
+round-of = Runde { $n } von { $total }
+rounds-done = { $n } von { $total ->
         [one] 1 Runde
-       *[other] { $all } Runden
-    } fertig.
-open-newest = Neuestes Modell öffnen
-degraded = Gestört
-recently = Zuletzt
-nothing-yet = Noch nichts.
-event-enrolment-received = { $network } hat um Beitritt gebeten
+       *[other] { $total } Runden
+    } abgeschlossen.
+view-latest-model = Neuestes Modell ansehen
+problems = Probleme
+recent-activity = Letzte Aktivitäten
+nothing-yet = Noch keine.
+event-enrolment-received = { $network } hat den Beitritt beantragt
 event-node-admitted = { $name } wurde aufgenommen
 event-node-dismissed = { $name } wurde ausgeschlossen
-event-task-created = Eine Aufgabe wurde angelegt
+event-task-created = Aufgabe erstellt
 event-task-approved = { $name } hat zugestimmt
 event-task-declined = { $name } hat abgelehnt
-event-task-revoked = { $name } hat seine Zustimmung zurückgezogen
-event-task-paused = Die Aufgabe wurde angehalten
-event-task-unpaused = Die Aufgabe geht weiter
-event-task-ended = Die Aufgabe ist zu Ende
-event-round-drawn = Ausgelost; das Training hat begonnen
-event-round-proposed = { $name } hat trainiert
-event-round-committed = { $name } hat bewertet
-event-round-tallied = { $accepted } von { $all } Updates wurden angenommen
+event-task-revoked = { $name } hat die Zustimmung widerrufen
+event-task-paused = Aufgabe pausiert
+event-task-unpaused = Aufgabe fortgesetzt
+event-task-ended = Aufgabe beendet
+event-round-drawn = Rollen ausgelost, Training gestartet
+event-round-proposed = { $name } hat einen Vorschlag eingereicht
+event-round-committed = { $name } hat verdeckt abgestimmt
+event-round-tallied = { $accepted } von { $total } Vorschlägen angenommen
 event-round-closed-final = Runde { $round } hat ein neues Modell ergeben
-event-round-closed-rejected = Runde { $round } hat kein besseres Modell ergeben
+event-round-closed-rejected = Runde { $round } wurde verworfen
 event-round-closed-aborted = Runde { $round } wurde abgebrochen
-event-round-voided = Die Punkte von Runde { $round } wurden zurückgenommen
-event-fault-recorded = { $name } hat einen Verstoß
-event-fault-waived = { $name } wurde die Strafe erlassen
-event-withdrawal-declared = Eine Einwilligung wurde widerrufen
+event-round-voided = Runde { $round } wurde annulliert
+event-fault-recorded = Verstoß von { $name } erfasst
+event-fault-waived = Strafe für { $name } erlassen
+event-withdrawal-reported = Widerruf einer Einwilligung gemeldet
 
-## papers.html
+## compliance.html
 
-privacy-spent = Verbrauchte Privatheit
-as-declared = nach Angabe der Kliniken, für die ganze Aufgabe
-noise = Rauschen auf Updates
-declared-by = Angegeben von
-hospitals-of = { $n } von { $all } Kliniken
-epsilon-is = ε begrenzt, was alle Updates einer Klinik zusammen über ihre Daten verraten können; kleiner ist sicherer. Bewertungen und genaue Kennzahlen deckt es nicht ab.
-remedy-reason = Grund: { $text }
+privacy-spent = Verbrauchtes Privacy-Budget
+privacy-spent-hint = für die gesamte Aufgabe, laut Angabe der Kliniken
+noise = Differential Privacy
+reported-by = Gemeldet von
+hospitals-of = { $n } von { $total } Kliniken
+epsilon-hint = ε begrenzt, wie viel alle Adapter-Updates einer Klinik zusammen über ihre Datensätze verraten können. Kleinere Werte schützen besser. Scores und exakte Metriken sind nicht abgedeckt.
+remedy-reason = Begründung: { $text }
 withdrawals = Widerrufene Einwilligungen
-withdrawn = Am { $time } wurden Daten widerrufen, die ab { $round } verwendet wurden.
-noise-not_reported = Nicht angegeben
-noise-no_updates = Kein Update ging hinaus
-noise-never = Keines: Es gibt keine Schranke
-noise-sometimes = Nur auf einigen: Es gibt keine Schranke
-noise-always = Auf allen: ε höchstens { $epsilon }, δ { $delta }
-remedy-open = Bisher wurde nichts unternommen.
-remedy-needless = Kein Modell hat daraus gelernt.
-remedy-published = Kein gemeinsames Modell hat daraus gelernt, ein veröffentlichter Vorschlag aber möglicherweise.
-remedy-continued = Die Arbeit geht in { $task } weiter, ab einem Modell, das nicht daraus gelernt hat.
-remedy-retrained = In { $task } wird ohne sie neu trainiert.
-remedy-kept = Die Modelle wurden behalten.
+withdrawn = Am { $time } wurde die Einwilligung für Datensätze widerrufen, die erstmals in { $round } verwendet wurden.
+noise-not_reported = Nicht gemeldet
+noise-no_updates = Keine Updates gesendet
+noise-never = Nicht angewendet: keine Garantie
+noise-sometimes = Nur auf manche Updates angewendet: keine Garantie
+noise-always = Auf alle Updates angewendet: ε ≤ { $epsilon }, δ = { $delta }
+remedy-open = Es wurde noch keine Maßnahme erfasst.
+remedy-needless = Kein Modell wurde damit trainiert.
+remedy-published = Kein gemeinsames Modell wurde damit trainiert, möglicherweise aber ein veröffentlichter Vorschlag.
+remedy-continued = Das Training wird in { $task } mit einem Modell fortgesetzt, das nicht damit trainiert wurde.
+remedy-retrained = Das Modell wird in { $task } ohne diese Datensätze neu trainiert.
+remedy-kept = Die Modelle wurden beibehalten.
 
-## problem.html
+## error.html
 
-to-overview = Zum Überblick
-problem-forbidden = Das ist nicht erlaubt
-lead-problem-forbidden = Ihre Rolle umfasst das nicht.
-problem-stale = Bitte melden Sie sich neu an
-lead-problem-stale = Das lässt jemanden für lange Zeit herein. Deshalb braucht es eine Anmeldung aus der letzten halben Stunde: Melden Sie sich ab und wieder an.
-problem-missing = Hier ist nichts
-lead-problem-missing = Unter dieser Adresse kennt die Zentrale nichts.
-problem-busy = Zu viele Anfragen
-lead-problem-busy = Warten Sie einen Moment, bevor Sie es wieder versuchen.
-problem-away = Im Moment nicht verfügbar
-lead-problem-away = Die Zentrale kann gerade nicht antworten. Wer sie betreibt, findet unten den Grund.
-problem-other = Das hat nicht geklappt
-lead-problem-other = Nichts wurde geändert.
+to-overview = Zur Übersicht
+error-page-forbidden = Zugriff verweigert
+summary-error-forbidden = Ihrer Rolle fehlt die Berechtigung dafür.
+error-page-stale = Erneut anmelden
+summary-error-stale = Diese Aktion gewährt dauerhaften Zugriff und erfordert deshalb eine Anmeldung innerhalb der letzten 30 Minuten. Melden Sie sich ab und erneut an.
+error-page-not-found = Seite nicht gefunden
+summary-error-not-found = Die angeforderte Seite existiert auf diesem Hub nicht.
+error-page-rate-limited = Zu viele Anfragen
+summary-error-rate-limited = Warten Sie einen Moment und versuchen Sie es erneut.
+error-page-unavailable = Dienst nicht verfügbar
+summary-error-unavailable = Der Hub kann diese Anfrage derzeit nicht bearbeiten. Geben Sie die folgenden Details an den Administrator weiter.
+error-page-other = Anfrage fehlgeschlagen
+summary-error-other = Es wurde nichts geändert.
 
-## council/hand_in.html
+## council/submit.html
 
-lead-hand-in = Ihre Unterschriften kommen zu denen, die die Zentrale hat. Die Datei enthält kein Geheimnis.
-hand-it-in = Einreichen
-the-file = Die Datei
-its-text = Oder ihr Text
+summary-submit-signatures = Die Signaturen der Datei werden zu den bereits gesammelten hinzugefügt. Die Datei enthält keine geheimen Daten.
+submit = Einreichen
+signed-file = Signierte Datei
+paste-contents = Oder Inhalt einfügen
 
 ## council/list.html
 
-lead-council-waiting = <strong>{ $n ->
-        [one] Ein Beschluss wartet
-       *[other] { $n } Beschlüsse warten
-    } auf Unterschriften.</strong>
-lead-council-calm = <strong>Nichts wartet auf den Rat.</strong>
-council-is = { $n } seiner { $all } Mitglieder müssen unterschreiben. Ihre Schlüssel liegen nie bei der Zentrale.
-resolutions = Beschlüsse
-resolution = Beschluss
-signatures = Unterschriften
-prepared = Vorbereitet
+summary-council-waiting = <strong>{ $n ->
+        [one] 1 Governance-Aktion benötigt
+       *[other] { $n } Governance-Aktionen benötigen
+    } Signaturen.</strong>
+summary-council-idle = <strong>Keine Governance-Aktion benötigt Signaturen.</strong>
+council-threshold = { $n } von { $total } Ratsmitgliedern müssen jede Aktion signieren. Ihre Schlüssel liegen nie auf dem Hub.
+governance-actions = Governance-Aktionen
+governance-action = Governance-Aktion
+signatures = Signaturen
+drafted = Entworfen
 
 ## council/action.html
 
-open-task = Aufgabe öffnen
-open-network = Verbund öffnen
+view-task = Aufgabe ansehen
+view-network = Verbund ansehen
 discard = Verwerfen …
-how-members-sign = So unterschreibt ein Mitglied
-own-desk = am eigenen Platz, mit dem eigenen Schlüssel
-sign-online = Mit einem Zugang zur Zentrale. Der Befehl zeigt, was unterschrieben wird, und fragt vorher:
-sign-by-file = Oder mit einer Datei, die jeden Weg nehmen darf:
-save-action = Datei sichern
-hand-in = Unterschriebene Datei einreichen
+how-to-sign = So wird signiert
+how-to-sign-hint = jedes Mitglied signiert auf dem eigenen Rechner mit dem eigenen Schlüssel
+sign-online = Online mit einem API-Token. Der Befehl zeigt die Aktion an und verlangt eine Bestätigung:
+sign-offline = Oder offline mit einer Datei, die auf beliebigem Weg übermittelt werden kann:
+download-action = Aktionsdatei herunterladen
+submit-signatures = Signaturen einreichen
 member = Mitglied
-signed = Unterschrieben
-not-signed = Nicht unterschrieben
-fingerprint = Fingerabdruck
-what-is-signed = Was unterschrieben wird
-lead-action-waiting = <strong>{ $n ->
-        [one] Ein weiteres Mitglied muss
-       *[other] { $n } weitere Mitglieder müssen
-    } unterschreiben.</strong> Bis dahin geschieht nichts; am { $until } verfällt er.
-lead-action-sending = <strong>Genug Mitglieder haben unterschrieben.</strong> Die Zentrale trägt ihn ins gemeinsame Register ein.
-lead-action-executed = <strong>Der Rat hat unterschrieben, und er ist in Kraft.</strong>
-lead-action-refused = <strong>Er wurde unterschrieben, aber das gemeinsame Register hat ihn abgewiesen</strong> ({ $error }). Nichts hat sich geändert.
-lead-action-expired = <strong>Er ist am { $until } verfallen.</strong> Nichts hat sich geändert.
+signed = Signiert
+not-signed = Nicht signiert
+digest = Hash
+signed-content = Signierter Inhalt
+summary-action-waiting = <strong>Es { $n ->
+        [one] fehlt noch 1 Signatur
+       *[other] fehlen noch { $n } Signaturen
+    }.</strong> Bis dahin ist die Aktion wirkungslos; sie läuft am { $until } ab.
+summary-action-sending = <strong>Genügend Mitglieder haben signiert.</strong> Der Hub sendet die Aktion an die Blockchain.
+summary-action-executed = <strong>Die Aktion wurde signiert und auf der Blockchain ausgeführt.</strong>
+summary-action-refused = <strong>Die Aktion wurde signiert, aber von der Blockchain abgelehnt</strong> ({ $error }). Es wurde nichts geändert.
+summary-action-expired = <strong>Die Aktion ist am { $until } abgelaufen.</strong> Es wurde nichts geändert.
 
-## council/parts.html
+## council/macros.html
 
-member-in = Aufnehmen
-member-out = Entfernen
+member-add = hinzufügen
+member-remove = entfernen
 action-admit = { $name } aufnehmen
 action-dismiss = { $name } ausschließen
-action-name_helper = Das Konto { $name } Runden beginnen lassen
-action-create_task = Die Aufgabe { $task } anlegen
-action-pause = { $task } anhalten
+action-name_helper = Konto { $name } zum Starten von Runden berechtigen
+action-create_task = Aufgabe { $task } erstellen
+action-pause = { $task } pausieren
 action-unpause = { $task } fortsetzen
 action-cancel = { $task } vorzeitig beenden
-action-void_round = Die Punkte von { $task }, Runde { $round }, zurücknehmen
-action-waive = { $name } die Strafe für { $task }, Runde { $round }, erlassen
-action-set_member = { $change }: das Ratsmitglied { $name }; danach müssen { $n } unterschreiben
-action-kind-admit = Er nimmt einen Verbund auf
-action-kind-dismiss = Er schließt einen Verbund aus
-action-kind-name_helper = Er bestimmt, welches Konto Runden beginnt
-action-kind-create_task = Er legt eine Aufgabe an
-action-kind-pause = Er hält eine Aufgabe an
-action-kind-unpause = Er setzt eine Aufgabe fort
-action-kind-cancel = Er beendet eine Aufgabe vorzeitig
-action-kind-void_round = Er nimmt die Punkte einer Runde zurück
-action-kind-waive = Er erlässt eine Strafe
-action-kind-set_member = Er ändert den Rat
-action-status-waiting = Wartet auf Unterschriften
-action-status-sending = Unterwegs
-action-status-executed = In Kraft
-action-status-refused = Gescheitert
-action-status-expired = Verfallen
+action-void_round = Runde { $round } von { $task } annullieren
+action-waive = Strafe für { $name } in { $task }, Runde { $round } erlassen
+action-set_member = Ratsmitglied { $name } { $change } und Schwellenwert auf { $n } setzen
+action-kind-admit = Nimmt einen Verbund auf
+action-kind-dismiss = Schließt einen Verbund aus
+action-kind-name_helper = Legt das Konto fest, das Runden startet
+action-kind-create_task = Erstellt eine Aufgabe
+action-kind-pause = Pausiert eine Aufgabe
+action-kind-unpause = Setzt eine Aufgabe fort
+action-kind-cancel = Beendet eine Aufgabe vorzeitig
+action-kind-void_round = Annulliert die Punkte einer Runde
+action-kind-waive = Erlässt eine Strafe
+action-kind-set_member = Ändert die Besetzung des Rats
+action-status-waiting = Wartet auf Signaturen
+action-status-sending = Wird gesendet
+action-status-executed = Ausgeführt
+action-status-refused = Abgelehnt
+action-status-expired = Abgelaufen
 
 ## models/card.html
 
-lead-model-right = <strong>Es beantwortet { $right } von { $n } Testdatensätzen richtig.</strong>
-lead-model-loss = <strong>Sein Fehler bei { $n } Testdatensätzen ist { $loss }; weniger ist besser.</strong>
-lead-model-unmeasured = <strong>Es wurde nicht an Testdaten gemessen.</strong>
-lead-model-withdrawn = Es geht auf Daten zurück, deren Einwilligung widerrufen wurde.
-not-for-care = Es dient der Forschung, nicht der Versorgung.
-compare-before = Mit dem vorigen vergleichen
-compare-start = Mit dem Ausgangsmodell vergleichen
+summary-model-accuracy = <strong>Genauigkeit: { $accuracy } auf { $n } Testdatensätzen.</strong>
+summary-model-loss = <strong>Loss: { $loss } auf { $n } Testdatensätzen (niedriger ist besser).</strong>
+summary-model-not-evaluated = <strong>Dieses Modell wurde nicht evaluiert.</strong>
+summary-model-withdrawn = Es beruht auf Datensätzen, deren Einwilligung widerrufen wurde.
+research-only = Nur für die Forschung, nicht für den klinischen Einsatz.
+compare-with-parent = Mit Vorgänger vergleichen
+compare-with-initial = Mit initialem Adapter vergleichen
 model-card = Modellkarte
-what-it-does = Was es tut
-made-of = Besteht aus
-made-of-is = { $base } und einem Zusatz von { $size } ({ $method })
-right-between = { $right }; mit 95 % Sicherheit zwischen { $low } und { $high }
+purpose = Zweck
+components = Bestandteile
+components-value = { $base } mit einem Adapter von { $size } ({ $method })
+accuracy-with-interval = { $accuracy } (95-%-Konfidenzintervall: { $low } bis { $high })
 rounds-of-task = { $n ->
-        [one] 1 abgeschlossene Runde
-       *[other] { $n } abgeschlossene Runden
-    } von { $task }; die letzte endete am { $time }
-combined-by = Vereint durch
-known-limits = Bekannte Grenzen
-who-added = Was jeder Verbund beigetragen hat
-who-added-hint = in den Runden, aus denen es stammt; Kliniken und Datensätze nach eigener Angabe
-gain-sum = Gewinn insgesamt
-by-stratum = Ergebnisse je Gruppe von Datensätzen
-take-home = Mitnehmen
-download-adapter = Der Zusatz, { $size }
-download-spec = Das Aufgabendokument
-how-to-use = Mit beiden Dateien fragen Sie so das Modell. <code>collegium local export</code> schreibt es für andere Programme.
-same-copy = Ihre Kopie ist dieselbe, wenn <code>sha256sum</code> das zeigt:
-digest-of-base = Fingerabdruck des Basismodells
-lineage = Woher es kommt
-limit-reports_unchecked = Was ein Verbund über seine Daten sagt, ist seine eigene Angabe.
-limit-evaluated_by_admin = Die Ergebnisse hat die Verwaltung des Konsortiums gemessen.
-limit-no_clinical_validation = Kein Ergebnis sagt, wie es sich in der Versorgung bewährt.
-limit-reports_missing = Die Berichte einiger Verbünde sind nicht lesbar.
-limit-not_evaluated = Es wurde nicht gemessen.
-limit-no_results_by_stratum = Es wurde nicht je Gruppe von Datensätzen gemessen.
+        [one] 1 finale Runde
+       *[other] { $n } finale Runden
+    } von { $task }, zuletzt am { $time }
+aggregation-rule = Aggregationsregel
+limitations = Einschränkungen
+contributions = Beiträge der Verbünde
+contributions-hint = in den Runden dieses Modells; Anzahl der Kliniken und Datensätze laut Selbstauskunft
+total-effect = Gesamteffekt (Nats)
+by-stratum = Ergebnisse nach Stratum
+download = Download
+download-adapter = Adapter ({ $size })
+download-spec = Aufgabenspezifikation
+how-to-use = Laden Sie beide Dateien herunter und führen Sie diesen Befehl aus, um mit dem Modell zu chatten. <code>collegium local export</code> exportiert es für andere Werkzeuge.
+checksum-hint = Zur Prüfung des Adapters muss <code>sha256sum</code> Folgendes ausgeben:
+base-model-digest = Hash des Basismodells
+lineage = Herkunft
+limitation-reports_unchecked = Die Angaben der Verbünde zu ihren Daten sind nicht überprüft.
+limitation-evaluated_by_admin = Die Evaluierung stammt vom Administrator des Konsortiums.
+limitation-no_clinical_validation = Das Modell ist nicht klinisch validiert.
+limitation-reports_missing = Die Trainingsberichte einiger Verbünde sind nicht lesbar.
+limitation-not_evaluated = Das Modell wurde nicht evaluiert.
+limitation-no_results_by_stratum = Es liegen keine Ergebnisse nach Stratum vor.
 
 ## models/compare.html
 
-starting-model = Ausgangsmodell
-against = { $b } gegen { $a }
-lead-compare-choose = Haken Sie in der Liste zwei Modelle an, oder eines, um es mit dem Ausgangsmodell seiner Aufgabe zu vergleichen.
-lead-compare-differs = <strong>{ $name } ist besser, um { $points } Prozentpunkte; das ist mehr als Zufall.</strong>
-lead-compare-alike = <strong>Keines ist eindeutig besser.</strong> Sie unterscheiden sich um { $points } Prozentpunkte, und das kann Zufall sein.
-only-differences = Nur was sich unterscheidet
-error = Fehler
+initial-adapter = Initialer Adapter
+versus = { $b } vs. { $a }
+summary-compare-choose = Wählen Sie in der Liste zwei Modelle aus, oder eines für den Vergleich mit dem initialen Adapter seiner Aufgabe.
+summary-compare-differs = <strong>{ $name } ist um { $points } Prozentpunkte genauer.</strong> Der Unterschied ist statistisch signifikant.
+summary-compare-alike = <strong>Kein signifikanter Unterschied.</strong> Die Genauigkeit weicht um { $points } Prozentpunkte ab.
+summary-compare-same_test_set = <strong>Der Loss des neueren Modells weicht um { $change } ab (niedriger ist besser).</strong> Ob das signifikant ist, kann der Hub nicht prüfen.
+summary-compare-different_test_sets = <strong>Die Modelle wurden auf verschiedenen Testdaten evaluiert,</strong> daher sind die Ergebnisse nicht vergleichbar.
+summary-compare-not_evaluated = <strong>Mindestens eines der Modelle wurde nicht evaluiert.</strong>
+differences = Unterschiede
+property = Eigenschaft
+loss = Loss
 test-records = Testdatensätze
-better-where = Wo besser, wo schlechter
-changed-most = die größte Änderung zuerst
-stratum = Gruppe von Datensätzen
+accuracy-by-stratum = Genauigkeit nach Stratum
+largest-change-first = größte Änderung zuerst
+stratum = Stratum
 change = Änderung
 better = Besser
 worse = Schlechter
-may-be-chance = kann Zufall sein
-the-same = gleich
-lead-compare-same_test_set = <strong>Der Fehler des neueren weicht um { $change } ab; weniger ist besser.</strong> Ob das mehr als Zufall ist, kann die Zentrale nicht sagen.
-lead-compare-different_test_sets = <strong>Sie wurden an verschiedenen Daten gemessen;</strong> ihre Ergebnisse sind nicht vergleichbar.
-lead-compare-not_evaluated = <strong>Mindestens eines wurde nicht gemessen.</strong>
+not-significant = nicht signifikant
+unchanged = unverändert
 
 ## models/list.html
 
-right-for = { $right } richtig bei { $task }
-lead-models-measured = <strong>Die neuesten gemessenen: { $list }.</strong>
-lead-models = Jede abgeschlossene Runde hinterlässt ein Modell, das Sie mitnehmen können.
-lead-models-none = Es gibt noch kein Modell. Die erste abgeschlossene Runde ergibt eines.
-show = Anzeigen
+accuracy-for-task = { $accuracy } für { $task }
+summary-models-evaluated = <strong>Aktuelle Genauigkeit: { $list }.</strong>
+summary-models = Jede finale Runde ergibt ein Modell, das Sie herunterladen können.
+summary-models-none = Noch keine Modelle. Das erste entsteht mit der ersten finalen Runde.
+filter = Filtern
 all-models = Alle Modelle
-compare-two = Angehakte vergleichen
+compare-selected = Auswahl vergleichen
 model = Modell
-certain = Zu 95 % sicher zwischen
+confidence-interval = 95-%-Konfidenzintervall
+range = { $low } – { $high }
 trained-by = Trainiert von
-finished = Fertig
+finished = Abgeschlossen
 compare = Vergleichen
-newest = neuestes
-error-is = Fehler { $loss }
+latest = Neuestes
+loss-value = Loss { $loss }
 
 ## networks/enrolment.html
 
-check-keys = Seine Schlüssel prüfen
-call-it = <strong>Rufen Sie den Verbund an.</strong> Nehmen Sie die Nummer aus Ihrem Vertrag, nicht aus einer E-Mail zu dieser Anfrage.
-hear-it = <strong>Lassen Sie sich die Prüfzahl vorlesen.</strong> <code>collegium node init</code> hat sie dort ausgegeben: sechs Gruppen zu fünf Ziffern. Tippen Sie, was Sie hören.
+verify-keys = Schlüssel des Verbunds prüfen
+verify-keys-call = <strong>Rufen Sie den Verbund an.</strong> Verwenden Sie die Nummer aus Ihrem Vertrag, nicht eine aus einer E-Mail zu diesem Antrag.
+verify-keys-enter = <strong>Lassen Sie sich vom Operator die Prüfnummer vorlesen.</strong> <code>collegium node init</code> hat sie als sechs Gruppen zu fünf Ziffern ausgegeben. Geben Sie sie unten ein.
 group-n = Gruppe { $n }
-compare-and-admit = Vergleichen und Aufnahme vorbereiten
+verify-and-admit = Prüfen und Aufnahme entwerfen
 refuse = Ablehnen …
-who-asks = Wer anfragt
-asked-on = Angefragt
-link-key = Schlüssel seiner Verbindung zur Zentrale
-server-certificate = Zertifikat seines Servers
-lead-enrolment-pending = <strong>Rufen Sie den Verbund an, bevor er aufgenommen wird.</strong> Wer an die Einladung kam, könnte eigene Schlüssel geschickt haben; der Anruf deckt das auf.
-lead-enrolment-approved = <strong>Der Antrag wurde angenommen.</strong> Mitglied ist der Verbund, sobald der Rat unterschrieben hat.
-lead-enrolment-refused = <strong>Der Antrag wurde abgelehnt:</strong> { $reason }
-lead-enrolment-ended = <strong>Diese Mitgliedschaft wurde beendet.</strong>
+applicant = Antragsteller
+received = Eingegangen
+flower-key = Öffentlicher Flower-Schlüssel
+server-certificate = Serverzertifikat
+summary-enrolment-pending = <strong>Rufen Sie den Verbund vor der Aufnahme an.</strong> Wer die Einladung abgefangen hat, könnte eigene Schlüssel eingereicht haben; der Anruf deckt das auf.
+summary-enrolment-approved = <strong>Der Antrag wurde genehmigt.</strong> Der Verbund wird Mitglied, sobald der Rat signiert hat.
+summary-enrolment-refused = <strong>Der Antrag wurde abgelehnt:</strong> { $reason }
+summary-enrolment-ended = <strong>Diese Mitgliedschaft ist beendet.</strong>
 
-## networks/invitation.html
+## networks/invite_created.html
 
-invitation-for = Die Einladung für { $name }
-lead-invitation = <strong>Sichern Sie sie jetzt: Sie wird nur einmal gezeigt.</strong> Geben Sie sie so weiter, dass niemand mitliest. Sie gilt bis { $until }.
-save-invitation = Einladung sichern
-invitation-next = Der Verbund führt das auf seinem Rechner aus. Dann erscheint er in Ihrem Überblick.
+invite-for = Einladung für { $name }
+summary-invite-created = <strong>Laden Sie die Einladung jetzt herunter. Sie wird nur einmal angezeigt.</strong> Übermitteln Sie sie auf vertraulichem Weg. Sie läuft am { $until } ab.
+download-invite = Einladung herunterladen
+invite-next-step = Der Operator des Verbunds führt diesen Befehl aus. Danach erscheint der Beitrittsantrag in Ihrer Übersicht.
 
 ## networks/invite.html
 
-lead-invite = Sie erhalten eine Datei zum Weitergeben. Damit kann ein Verbund anfragen; Sie und der Rat entscheiden danach.
-no-other = keinem anderen Verbund
-make-invitation = Einladung erzeugen
-its-name = Sein Name
-plain-name = Buchstaben von A bis Z, Ziffern, Leerzeichen, Punkte und Bindestriche.
-roof-hint = Verbünde unter einem Dach teilen sich einen Platz und ihre Punkte. Der Verbund, dem die Gruppe gehört, muss zuerst mit collegium node group consent zustimmen.
+summary-invite = Eine Einladung ist eine Datei, mit der ein Verbund den Beitritt beantragen kann. Über die Aufnahme entscheiden weiterhin Sie und der Rat.
+new-group = Keiner (neue Gruppe)
+create-invite = Einladung erstellen
+network-name = Name des Verbunds
+allowed-characters = Buchstaben A–Z, Ziffern, Leerzeichen, Punkte und Bindestriche.
+group-hint = Verbünde einer Gruppe teilen sich einen Sitz und ihre Punkte. Der Eigentümer der Gruppe muss zuvor mit <code>collegium node group consent</code> zustimmen.
 
 ## networks/list.html
 
-lead-networks = <strong>{ $n ->
-        [one] Ein Verbund ist Mitglied
-       *[other] { $n } Verbünde sind Mitglied
-    }.</strong>
-lead-networks-none = <strong>Noch ist kein Verbund Mitglied.</strong>
-lead-networks-ailing = { $n ->
-        [one] Einer braucht
-       *[other] { $n } brauchen
-    } Aufmerksamkeit.
-lead-networks-asking = { $n ->
-        [one] Einer möchte
-       *[other] { $n } möchten
-    } beitreten.
-asks-to-join = Möchte beitreten
+summary-networks = <strong>Dem Konsortium { $n ->
+        [one] gehört 1 Verbund
+       *[other] gehören { $n } Verbünde
+    } an.</strong>
+summary-networks-none = <strong>Noch keine Mitglieder.</strong>
+summary-networks-unhealthy = { $n ->
+        [one] 1 Verbund hat
+       *[other] { $n } Verbünde haben
+    } Probleme.
+summary-networks-pending = { $n ->
+        [one] 1 Beitrittsantrag ist
+       *[other] { $n } Beitrittsanträge sind
+    } offen.
+pending-enrolments = Offene Beitrittsanträge
 members = Mitglieder
-certificate-ends = Zertifikat endet
-ready-of = { $n } von { $all } bereit
+certificate-expires = Zertifikat gültig bis
+ready-of = { $n } von { $total } bereit
 
 ## networks/network.html
 
-lead-network-dismissed = <strong>Der Verbund wurde ausgeschlossen.</strong> Seine Punkte behält er.
-lead-network-member = Der Verbund ist seit { $time } Mitglied. Andere Verbünde sehen seine Kliniken nicht.
-lead-network-unheard = <strong>Der Verbund hat noch nichts über seine Kliniken gemeldet.</strong> Seine Software tut das, sobald sie läuft, wenn es nicht abgeschaltet ist.
-lead-network-ready = <strong>{ $n ->
-        [one] Seine Klinik ist
-       *[other] Seine { $n } Kliniken sind
+summary-network-dismissed = <strong>Dieser Verbund wurde ausgeschlossen.</strong> Er behält seine Punkte.
+summary-network-member = Mitglied seit { $time }. Seine Kliniken sind für andere Verbünde nicht sichtbar.
+summary-network-no-status = <strong>Es wurde noch kein Status der Kliniken gemeldet.</strong> Ein laufender Node meldet ihn automatisch, sofern das nicht deaktiviert ist.
+summary-network-ready = <strong>{ $n ->
+        [one] Die Klinik ist
+       *[other] Alle { $n } Kliniken sind
     } bereit.</strong>
-declare-withdrawal = Einen Widerruf melden
+summary-network-silent = <strong>Kein Kontakt seit { $time }.</strong> Der folgende Status stammt von diesem Zeitpunkt.
+summary-network-site = <strong>{ $n } von { $total } Kliniken { $n ->
+        [one] meldet
+       *[other] melden
+    } ein Problem.</strong>
+summary-network-certificate = <strong>Ein Zertifikat läuft am { $time } ab.</strong> Danach verlieren die Kliniken die Verbindung.
+report-withdrawal = Widerruf einer Einwilligung melden
 dismiss = Ausschließen …
-declared-at = nach Angabe des Verbunds, { $time }
-unavailable = Kann nicht arbeiten
-left-the-house = Was das Haus verlassen hat
-from-own-logs = aus den eigenen Protokollen der Kliniken
+reported-at = vom Verbund gemeldet am { $time }
+unavailable = Nicht verfügbar
+data-egress = Ausgehende Daten
+data-egress-hint = aus den Egress-Logs der Kliniken
+data-sent = Gesendete Daten
 hospital = Klinik
 with-noise = { $n } mit Rauschen
 last-on = zuletzt am { $time }
-no-bound = keine Schranke
-budget-of-year = { $used } von { $most } im Jahr
-no-summary = Noch hat keine Klinik eine Zusammenfassung geteilt. Jede führt das volle Protokoll im Haus; <code>share_egress_summary</code> in ihren Regeln teilt eine Zusammenfassung.
-last-rounds = Seine letzten Runden
+no-guarantee = keine Garantie
+annual-budget = { $used } von { $max } pro Jahr
+no-egress-summary = Noch hat keine Klinik eine Zusammenfassung geteilt. Das vollständige Log bleibt in der Klinik; mit <code>share_egress_summary</code> in ihrer Richtlinie teilt sie eine Zusammenfassung.
+recent-rounds = Letzte Runden
 tasks-and-points = Aufgaben und Punkte
-in-all = insgesamt { $points }
+total-points = { $points } insgesamt
 keys = Schlüssel und Zertifikate
 admitted = Aufgenommen
-under-one-roof = Unter einem Dach mit
-how-to-renew = Führen Sie das auf dem Rechner des Verbunds aus und starten Sie seine Software neu:
-account = Konto
-signing-key = Schlüssel zum Unterschreiben
+same-group-as = Gleiche Gruppe wie
+how-to-renew = Führen Sie diesen Befehl auf dem Server des Verbunds aus und starten Sie den Node neu:
+node-address = Node-Adresse
+signing-key = Signaturschlüssel
 group = Gruppe
-lead-network-silent = <strong>Seit { $time } war nichts von ihm zu hören.</strong> Was unten steht, ist von damals.
-lead-network-site = <strong>{ $n } seiner { $all } Kliniken { $n ->
-        [one] braucht
-       *[other] brauchen
-    } Aufmerksamkeit.</strong>
-lead-network-certificate = <strong>Ein Zertifikat endet am { $time }.</strong> Dann verlieren seine Kliniken die Verbindung.
-cure-not_connected = In der Klinik sagt <code>collegium hospital doctor</code>, warum.
-cure-server_unreachable = Auf dem Rechner des Verbunds sagt <code>collegium node doctor</code>, warum.
-cure-stopped = Nur die Klinik kann wieder starten.
-cure-policy_refused = Auf dem Rechner des Verbunds nennt <code>collegium node status</code> die Regel.
-cure-model_missing = In der Klinik holt <code>collegium hospital fetch-model</code> es.
-cure-failed = In der Klinik erprobt <code>collegium hospital doctor</code> die Arbeit im Kleinen.
-cure-certificate_expiring = In der Klinik beantragt <code>collegium hospital renew</code> ein neues.
+site-fix-not_connected = Führen Sie in der Klinik <code>collegium hospital doctor</code> aus, um die Ursache zu finden.
+site-fix-server_unreachable = Führen Sie auf dem Server des Verbunds <code>collegium node doctor</code> aus, um die Ursache zu finden.
+site-fix-stopped = Nur die Klinik kann den Betrieb wieder aufnehmen.
+site-fix-policy_refused = <code>collegium node status</code> auf dem Server des Verbunds zeigt die betreffende Regel.
+site-fix-model_missing = Laden Sie es in der Klinik mit <code>collegium hospital fetch-model</code> herunter.
+site-fix-failed = <code>collegium hospital doctor</code> führt in der Klinik einen kleinen Testlauf aus.
+site-fix-certificate_expiring = Beantragen Sie in der Klinik mit <code>collegium hospital renew</code> ein neues.
 egress-update = { $n ->
-        [one] 1 Modell-Update
-       *[other] { $n } Modell-Updates
+        [one] 1 Adapter-Update
+       *[other] { $n } Adapter-Updates
     }
 egress-metrics = { $n ->
         [one] 1 Satz
        *[other] { $n } Sätze
-    } Kennzahlen
+    } Metriken
 egress-scores = { $n ->
         [one] 1 Satz
        *[other] { $n } Sätze
-    } Bewertungen
+    } Scores
 egress-refusal = { $n ->
         [one] 1 Ablehnung
        *[other] { $n } Ablehnungen
@@ -691,619 +695,608 @@ egress-failure = { $n ->
        *[other] { $n } Fehlermeldungen
     }
 
-## networks/parts.html
+## networks/macros.html
 
 health-dismissed = Ausgeschlossen
 ready = Bereit
 health-member = Mitglied
-health-silent = Nicht zu hören
+health-silent = Kein Kontakt
 health-site = { $n ->
-        [one] 1 Klinik braucht
-       *[other] { $n } Kliniken brauchen
-    } Aufmerksamkeit
+        [one] 1 Klinik
+       *[other] { $n } Kliniken
+    } mit Problemen
 health-certificate = Zertifikat läuft bald ab
 
-## networks/remedy.html
+## withdrawals/remedy.html
 
-lead-remedy = Dadurch wird kein Modell gelöscht. Eine laufende Aufgabe geht weiter, bis der Rat sie beendet.
-record-it = Festhalten
-what-was-done = Was getan wurde
-next-task = Die neue Aufgabe
-next-task-hint = Keine, wenn die Modelle behalten werden.
-done-continued = Beim letzten Modell davor fortgesetzt
-done-retrained = Ohne die Daten neu trainiert
-done-kept = Die Modelle bleiben, aus dem Grund unten
+summary-remedy = Durch das Erfassen wird kein Modell gelöscht. Eine laufende Aufgabe läuft weiter, bis der Rat sie beendet.
+save = Speichern
+remedy = Maßnahme
+next-task = Folgeaufgabe
+next-task-hint = Wählen Sie „Keine“, wenn die Modelle beibehalten werden.
+remedy-option-continued = Mit dem letzten nicht betroffenen Modell fortgesetzt
+remedy-option-retrained = Ohne die Datensätze neu trainiert
+remedy-option-kept = Modelle beibehalten, Begründung siehe unten
 
-## networks/withdraw.html
+## withdrawals/new.html
 
-lead-withdraw = Die Klinik weiß, in welche Runden die Daten eingingen. Die Zentrale findet dann die Modelle, die darauf zurückgehen. Über die Person erfährt sie nichts.
-report-it = Melden
-withdraw-first = Zuerst in der Klinik. Das hält die Daten aus jeder weiteren Arbeit heraus und gibt die Zahlen für dieses Formular aus:
+summary-report-withdrawal = Die Klinik ermittelt, in welchen Runden die Datensätze verwendet wurden, und der Hub bestimmt die betroffenen Modelle. Über die betroffene Person erfährt der Hub nichts.
+submit-report = Meldung senden
+withdraw-first = Führen Sie zuerst diesen Befehl in der Klinik aus. Er schließt die Datensätze von jeder weiteren Verwendung aus und gibt die Werte für dieses Formular aus:
 first-round = Erste Runde
 
-## networks/withdrawal.html
+## withdrawals/withdrawal.html
 
-lead-withdrawal = <strong>{ $n ->
-        [one] Ein Modell geht
-       *[other] { $n } Modelle gehen
-    } auf die widerrufenen Daten zurück.</strong>
-lead-withdrawal-none = <strong>Kein Update, das mit den widerrufenen Daten trainiert wurde, wurde angenommen.</strong>
+summary-withdrawal = <strong>{ $n ->
+        [one] 1 Modell ist
+       *[other] { $n } Modelle sind
+    } von den widerrufenen Datensätzen betroffen.</strong>
+summary-withdrawal-none = <strong>Kein Vorschlag, der mit den widerrufenen Datensätzen trainiert wurde, wurde angenommen.</strong>
 published-proposals = Veröffentlichte Vorschläge
-published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Daten trainiert. Ob angenommen oder nicht: Jedes Mitglied kann sie weiter herunterladen, ebenso jedes daraus berechnete Aggregat.
-what-follows = Was darauf zurückgeht
-last-before = Letztes Modell davor
-only-the-first = Keines: nur das, womit die Aufgabe begann.
-continue-is = Beim letzten Modell weitermachen, das nicht daraus gelernt hat.
-draft-continued = Fortsetzung entwerfen
-retrain-is = Von vorn trainieren. Die Klinik lässt die Daten weg.
-draft-again = Neu entwerfen
-record-is = Halten Sie dann fest, was getan wurde. Die Unterlagen dieser Modelle werden es sagen.
-say-what-was-done = Festhalten, was getan wurde
+published-proposals-stay = Die Vorschläge des Verbunds in diesen Runden wurden möglicherweise mit den Datensätzen trainiert. Ob angenommen oder nicht: Jedes Mitglied kann sie und alle daraus berechneten Aggregate weiterhin herunterladen.
+impact = Auswirkungen
+last-unaffected-model = Letztes nicht betroffenes Modell
+only-initial-adapter = Nur der initiale Adapter der Aufgabe
+continue-hint = Mit dem letzten Modell fortsetzen, das nicht mit den Datensätzen trainiert wurde.
+draft-follow-up = Folgeaufgabe entwerfen
+retrain-hint = Von Beginn an neu trainieren. Die Klinik schließt die Datensätze aus.
+draft-retraining = Neues Training entwerfen
+record-remedy-hint = Erfassen Sie anschließend die Maßnahme. Sie erscheint in den Compliance-Berichten dieser Modelle.
+record-remedy = Maßnahme erfassen
 
-## settings/access.html
+## settings/tokens.html
 
-lead-access-ending = <strong>Innerhalb von 30 Tagen endet der Zugang von { $names }.</strong>
-lead-access = <strong>Keiner davon endet innerhalb von 30 Tagen.</strong> Programme und Befehle zeigen einen Zugang, statt sich anzumelden.
-new-access = Neuer Zugang
-made-by = Angelegt von
-ends = Endet
-narrowed = nur { $n ->
-        [one] 1 Vorgang
-       *[other] { $n } Vorgänge
+summary-tokens-expiring = <strong>Ablauf innerhalb von 30 Tagen: { $names }.</strong>
+summary-tokens = <strong>Keines dieser API-Token läuft innerhalb von 30 Tagen ab.</strong> Anwendungen und die Kommandozeile authentifizieren sich damit.
+new-token = Neues API-Token
+created-by = Erstellt von
+expires = Gültig bis
+row-actions = Aktionen
+limited-operations = beschränkt auf { $n ->
+        [one] 1 Operation
+       *[other] { $n } Operationen
     }
-renew = Erneuern …
-revoke = Entziehen …
+rotate = Rotieren …
+revoke = Widerrufen …
 
 ## settings/account.html
 
 passkeys = Passkeys
-passkey-name = Ein Name dafür, etwa „Laptop“
-make-passkey = Passkey anlegen
-sign-in-first = Um einen Passkey anzulegen, melden Sie sich zuerst ab und wieder an.
-lead-account-token = Sie sind mit dem Zugang eines Programms hier. Für einen Passkey fügt die Verwaltung Sie unter Ihrem eigenen Namen hinzu.
-lead-account-provider = Sie melden sich über Ihre Organisation an. Sie bestimmt Ihre Rolle.
-lead-account-impossible = Browser legen Passkeys nur für eine Zentrale mit Namen und https an. Hier melden Sie sich per Link an.
-lead-account-passkeys = <strong>Sie melden sich mit { $n ->
-        [one] einem Passkey
-       *[other] einem von { $n } Passkeys
-    } an.</strong> Ein zweiter auf einem anderen Gerät hilft, wenn einer verloren geht.
-lead-account-none = <strong>Legen Sie jetzt einen Passkey an.</strong> Ohne ihn brauchen Sie beim nächsten Mal einen neuen Link.
+passkey-name = Name des Passkeys, z. B. „Laptop“
+add-passkey = Passkey hinzufügen
+sign-in-first = Um einen Passkey hinzuzufügen, melden Sie sich zuerst ab und erneut an.
+summary-account-token = Sie sind mit einem API-Token angemeldet. Für einen Passkey muss ein Administrator Sie als Benutzer anlegen.
+summary-account-provider = Sie verwenden Single Sign-on. Ihr Identity Provider bestimmt Ihre Rolle.
+summary-account-impossible = Passkeys erfordern einen Hub mit Domainnamen und HTTPS. Verwenden Sie auf diesem Hub Anmeldelinks.
+summary-account-passkeys = <strong>Sie haben { $n ->
+        [one] 1 Passkey
+       *[other] { $n } Passkeys
+    }.</strong> Ein zweiter auf einem anderen Gerät hilft bei Verlust.
+summary-account-none = <strong>Fügen Sie jetzt einen Passkey hinzu.</strong> Ohne Passkey benötigen Sie für jede Anmeldung einen neuen Link.
 
-## settings/frame.html
+## settings/layout.html
 
-tab-users = Personen
-tab-access = Zugänge für Programme
-tab-messages = Nachrichten an andere Systeme
+tab-users = Benutzer
+tab-tokens = API-Token
+tab-webhooks = Webhooks
 
-## settings/messages.html
+## settings/webhooks.html
 
-lead-messages-failing = <strong>{ $n ->
-        [one] Ein System nimmt seine
-       *[other] { $n } Systeme nehmen ihre
-    } Nachrichten nicht an.</strong>
-lead-messages = <strong>{ $n ->
-        [one] Ein System erfährt
-       *[other] { $n } Systeme erfahren
-    }, was geschieht.</strong>
-lead-messages-none = Kein anderes System erfährt, was hier geschieht.
-new-message = Ein weiteres System benachrichtigen
-of-everything = Alles
-delivered = Zugestellt am { $time }
-try = Ausprobieren …
+summary-webhooks-failing = <strong>{ $n ->
+        [one] 1 Webhook schlägt
+       *[other] { $n } Webhooks schlagen
+    } fehl.</strong>
+summary-webhooks = <strong>{ $n ->
+        [one] 1 Webhook ist
+       *[other] { $n } Webhooks sind
+    } eingerichtet.</strong>
+summary-webhooks-none = Noch keine Webhooks. Webhooks benachrichtigen andere Systeme über Ereignisse auf diesem Hub.
+new-webhook = Neuer Webhook
+all-events = Alle Ereignisse
+delivered = Zuletzt zugestellt am { $time }
+test-webhook = Testen …
 
-## settings/new_access.html
+## settings/new_token.html
 
-lead-new-access = Sie erhalten ein Geheimnis für ein Programm. Ein Mitglied des Rats braucht eines mit der Rolle Prüfung.
-make-it = Anlegen
-lasts = Für
+summary-new-token = Erstellen Sie ein API-Token pro Anwendung. Ratsmitglieder benötigen ein Token mit der Rolle Auditor.
+create-token = Token erstellen
+valid-for = Gültigkeit
 
-## settings/new_message.html
+## settings/new_webhook.html
 
-lead-new-message = Die Zentrale sendet eine unterschriebene Nachricht an diese Adresse, wann immer etwas geschieht.
-address = Adresse
-of-what = Worüber
-of-decisions = Was eine Entscheidung braucht
-of-rounds = Runden, die enden
+summary-new-webhook = Der Hub sendet für jedes ausgewählte Ereignis eine signierte Anfrage an diese URL.
+url = URL
+events = Ereignisse
+decision-events = Ereignisse, die eine Entscheidung erfordern
+round-events = Beendete Runden
 
 ## settings/new_user.html
 
-lead-new-user = Sie erhalten einen Link, mit dem die Person einen Passkey anlegt. Wer über den Anmeldedienst Ihrer Organisation kommt, muss nicht hinzugefügt werden.
+summary-new-user = Sie erhalten einen Link, über den der Benutzer einen Passkey registriert. Benutzer mit Single Sign-on müssen nicht angelegt werden.
 add = Hinzufügen
-user-name = In lateinischen Buchstaben, so wie er im Prüfprotokoll stehen soll.
+user-name-hint = Verwenden Sie lateinische Buchstaben. Dieser Name erscheint im Audit-Log.
 
-## settings/parts.html
+## settings/macros.html
 
-operator-of = Betrieb von { $name }
-may-auditor = Prüfung: liest alles
-may-admin = Verwaltung: entscheidet für das Konsortium
+operator-of = Operator von { $name }
+role-option-auditor = Auditor: darf alles lesen
+role-option-admin = Administrator: verwaltet das Konsortium
 
 ## settings/users.html
 
-lead-users = <strong>Die Zentrale kennt { $n ->
-        [one] eine Person
-       *[other] { $n } Personen
-    } mit Namen; { $admins } davon { $admins ->
-        [one] darf
-       *[other] dürfen
-    } für das Konsortium entscheiden.</strong>
-lead-users-none = <strong>Die Zentrale kennt noch niemanden mit Namen.</strong> Fügen Sie Personen hinzu, damit das Prüfprotokoll sagt, wer was tat.
-add-somebody = Jemanden hinzufügen
-signs-in-with = Meldet sich an mit
-last-here = Zuletzt benutzt
-the-organisation = Dem Dienst der Organisation
+summary-users = <strong>{ $n } Benutzer, davon { $admins ->
+        [one] 1 Administrator
+       *[other] { $admins } Administratoren
+    }.</strong>
+summary-users-none = <strong>Noch keine Benutzer.</strong> Legen Sie Benutzer an, damit das Audit-Log Vorgänge einzelnen Personen zuordnen kann.
+add-user = Benutzer hinzufügen
+sign-in-method = Anmeldemethode
+last-seen = Zuletzt aktiv
+single-sign-on = Single Sign-on
 passkey-named = Passkey „{ $name }“
 no-passkey = Noch kein Passkey
-new-link = Neuer Link
+new-link = Neuer Anmeldelink
 remove = Entfernen …
-further = Weitere
-groups = Gruppen Ihres Anmeldedienstes
-first-fits = die erste passende gibt die Rolle
+show-more = Weitere anzeigen
+provider-groups = Gruppen des Identity Providers
+provider-groups-hint = die erste passende Gruppe bestimmt die Rolle
 
 ## settings/secret.html
 
-lead-secret-link = <strong>Dieser Link meldet einmal an, innerhalb von 15 Minuten.</strong> Geben Sie ihn so weiter, dass niemand mitliest.
-lead-secret-token = <strong>Kopieren Sie das Geheimnis jetzt: Es wird nur einmal gezeigt.</strong>
-lead-secret-webhook = <strong>Kopieren Sie das Geheimnis jetzt: Es wird nur einmal gezeigt.</strong> Damit prüft das andere System, dass eine Nachricht von der Zentrale kommt.
+summary-secret-link = <strong>Dieser Link funktioniert einmal und läuft in 15 Minuten ab.</strong> Übermitteln Sie ihn auf vertraulichem Weg.
+summary-secret-token = <strong>Kopieren Sie das API-Token jetzt. Es wird nur einmal angezeigt.</strong>
+summary-secret-webhook = <strong>Kopieren Sie das Secret jetzt. Es wird nur einmal angezeigt.</strong> Der Empfänger prüft damit, dass Zustellungen vom Hub stammen.
 
 ## sign_in/confirm.html
 
-lead-confirm-link = Dieser Link meldet Sie einmal an. Fahren Sie nur fort, wenn Sie ihn erwartet haben.
+summary-sign-in-link = Dies ist ein einmaliger Anmeldelink. Fahren Sie nur fort, wenn Sie ihn erwartet haben.
 link-account = Konto
-link-replaces-session = Sind Sie in diesem Browser schon angemeldet, ersetzt dieses Konto das bisherige.
+link-replaces-session = Falls Sie in diesem Browser bereits angemeldet sind, ersetzt dieses Konto das aktuelle.
 
-## sign_in/kept_form.html
+## sign_in/resubmit.html
 
-session-ended = Ihre Sitzung ist beendet
-lead-kept-form = <strong>Ihre Eingaben sind nicht verloren.</strong> Melden Sie sich an, kehren Sie zu diesem Tab zurück und senden Sie sie noch einmal.
-send-again = Noch einmal senden
+session-expired = Ihre Sitzung ist abgelaufen
+summary-resubmit = <strong>Ihre Eingaben bleiben erhalten.</strong> Melden Sie sich an, kehren Sie zu diesem Tab zurück und senden Sie das Formular erneut.
+resubmit = Erneut senden
 
 ## sign_in/login.html
 
 sign-in = Anmelden
-lead-sign-in = Klinikverbünde trainieren hier gemeinsam ein Sprachmodell. Ihre Daten bleiben im Haus.
-by-provider = Über Ihre Organisation anmelden
-passkey-failed = Der Browser hat keinen Passkey geliefert. Versuchen Sie es noch einmal.
-by-passkey = Mit einem Passkey anmelden
-other-ways = Andere Wege
-by-link = Die Verwaltung kann Ihnen einen Anmeldelink erzeugen. Das geht auch mit diesem Befehl auf dem Rechner der Zentrale:
-by-token = Das Geheimnis eines Zugangs (API-Token)
+summary-sign-in = Föderiertes Fine-Tuning für Klinikverbünde. Patientendaten bleiben in den Kliniken.
+sign-in-sso = Mit SSO anmelden
+passkey-failed = Der Browser hat keinen Passkey bereitgestellt. Versuchen Sie es erneut.
+sign-in-passkey = Mit Passkey anmelden
+other-sign-in-options = Weitere Anmeldeoptionen
+sign-in-link-hint = Bitten Sie einen Administrator um einen Anmeldelink oder führen Sie diesen Befehl auf dem Hub-Server aus:
+api-token = API-Token
 
-## sign_in/onward.html
+## sign_in/redirect.html
 
-go-on = Weiter
-lead-signed-in = Sie sind angemeldet.
-lead-to-provider = Weiter zum Anmeldedienst Ihrer Organisation.
+continue = Weiter
+summary-signed-in = Sie sind angemeldet.
+summary-to-provider = Sie werden zu Ihrem Identity Provider weitergeleitet.
 
 ## tasks/approval.html
 
-means-for-you = Was das für Sie bedeutet
-your-work = Ihre Arbeit
-your-work-is = Bis zu { $rounds ->
+your-commitment = Was die Teilnahme bedeutet
+workload = Aufwand
+workload-value = Bis zu { $rounds ->
         [one] 1 Runde
        *[other] { $rounds } Runden
-    }, wenn Sie gezogen werden: höchstens { $training } zum Trainieren und { $scoring } zum Bewerten.
-your-records = Ihre Daten
-your-records-are = In einer Runde liest das Modell jeder Klinik bis zu { $n } ihrer Datensätze. Zurückgehaltene Datensätze dienen zum Bewerten der anderen.
-leaves-the-house = Was hinausgeht
-leaves-is = In einer Runde ein Update von { $size } für Ihren ganzen Verbund, Kennzahlen zu seinem Training und Bewertungen. Ein Update kann etwas über die Daten verraten; ob Rauschen hinzukommt, bestimmen die Regeln jeder Klinik.
-others = Andere
-others-approved = Bisher { $n ->
-        [one] nimmt 1 Verbund
-       *[other] nehmen { $n } Verbünde
-    } teil.
-decide = Entscheiden
-how-to-leave = Um auszusteigen, führen Sie das auf dem Rechner Ihres Verbunds aus:
-how-to-approve = Ihr Verbund unterschreibt mit seinem eigenen Schlüssel, der Ihren Rechner nie verlässt. Führen Sie das dort aus. Es fragt Ihre Kliniken, zeigt die Bedingungen und unterschreibt. Auch jede Klinik muss der Aufgabe zustimmen, mit collegium hospital approve. Diese Seite merkt, wenn es geschehen ist.
-not-for-you = Nichts für Sie? Sagen Sie, warum.
-decline-hint = Das lesen die Leute des Konsortiums, nicht die anderen Verbünde.
+    }. Werden Sie ausgelost, haben Sie bis zu { $training } für das Training und { $scoring } für die Bewertung.
+data-used = Verwendete Daten
+data-used-value = Jede Klinik trainiert pro Runde mit bis zu { $n } ihrer Datensätze. Zurückgehaltene Datensätze dienen der Bewertung fremder Vorschläge.
+data-egress-value = Pro Runde: ein Adapter von { $size } für Ihren gesamten Verbund, Trainingsmetriken und Scores. Ein Adapter kann Informationen über die Datensätze preisgeben; ob Rauschen hinzugefügt wird, bestimmt die Richtlinie jeder Klinik.
+approved-so-far = Bisher { $n ->
+        [one] hat 1 Verbund
+       *[other] haben { $n } Verbünde
+    } zugestimmt.
+decision = Entscheidung
+how-to-revoke = Um Ihre Zustimmung zu widerrufen, führen Sie diesen Befehl auf dem Server Ihres Verbunds aus:
+how-to-approve = Um zuzustimmen, führen Sie diesen Befehl auf dem Server Ihres Verbunds aus. Er fragt Ihre Kliniken ab, zeigt die Bedingungen und signiert mit dem Schlüssel Ihres Verbunds, der den Server nie verlässt. Jede Klinik muss der Aufgabe außerdem mit <code>collegium hospital approve</code> zustimmen. Diese Seite aktualisiert sich automatisch.
+decline-reason = Grund der Ablehnung
+decline-hint = Sichtbar für Administratoren und Auditoren des Konsortiums, nicht für andere Verbünde.
 decline = Ablehnen
-lead-approval-asked = <strong>Ihre Kliniken würden ein Modell mit ihren Daten trainieren und die Arbeit der anderen bewerten.</strong> Kein Datensatz verlässt sie.
-lead-approval-approved = <strong>Sie nehmen teil.</strong> Ihre Unterschrift liegt vor.
-lead-approval-declined = <strong>Sie haben abgelehnt.</strong> Sie können später noch zustimmen.
-lead-approval-over = <strong>Diese Aufgabe ist zu Ende.</strong> Es gibt nichts zu entscheiden.
+summary-approval-requested = <strong>Ihre Kliniken würden einen Adapter mit ihren Datensätzen trainieren und Vorschläge anderer Verbünde bewerten.</strong> Keine Datensätze verlassen die Kliniken.
+summary-approval-approved = <strong>Ihr Verbund hat dieser Aufgabe zugestimmt.</strong>
+summary-approval-declined = <strong>Sie haben diese Aufgabe abgelehnt.</strong> Sie können später noch zustimmen.
+summary-approval-over = <strong>Diese Aufgabe ist beendet.</strong> Es ist nichts zu tun.
 
 ## tasks/fault.html
 
-good-reason = Gab es einen guten Grund?
-what-happened = Was die Zentrale sah
-what-it-says = Was der Verbund sagt
-before = Davor
-faults-before = { $n ->
-        [one] Ein früherer Verstoß
+fault-details = Details zum Verstoß
+observed = Vom Hub festgestellt
+explanation = Erklärung des Verbunds
+history = Vorgeschichte
+earlier-faults = { $n ->
+        [one] 1 früherer Verstoß
        *[other] { $n } frühere Verstöße
     }.
-first-fault = Es ist sein erster Verstoß.
-ruling = Beurteilt
-ruling-by = Er bleibt bestehen, sagt { $who }: { $text }
-waive = Die Strafe erlassen …
-uphold = Bestehen lassen …
-lead-fault-free = <strong>Das kostet nichts:</strong> In dieser Aufgabe fließt kein Geld. Der Verstoß bleibt vermerkt.
-lead-fault-unbooked = <strong>Die Strafe ist noch nicht gebucht.</strong> Danach kann der Rat sie erlassen.
-lead-fault-open = <strong>{ $amount } seiner Kaution sind einbehalten.</strong> Erlässt der Rat das nicht, verliert der Verbund sie am { $until }.
-lead-fault-waived = <strong>Der Rat hat die Strafe von { $amount } erlassen.</strong>
-lead-fault-lost = <strong>Der Verbund hat { $amount } seiner Kaution verloren.</strong> Die Frist für einen Erlass endete am { $until }.
+no-earlier-faults = Keine früheren Verstöße.
+ruling = Entscheidung
+ruling-by = Bestätigt von { $who }: { $text }
+waive = Strafe erlassen …
+uphold = Verstoß bestätigen …
+summary-fault-no-fine = <strong>Es fällt keine Strafe an,</strong> da diese Aufgabe keine Sicherheitsleistung vorsieht. Der Verstoß bleibt vermerkt.
+summary-fault-unbooked = <strong>Die Strafe ist noch nicht gebucht.</strong> Danach kann der Rat sie erlassen.
+summary-fault-open = <strong>Von der Sicherheitsleistung werden { $amount } einbehalten.</strong> Ohne Erlass durch den Rat verfällt der Betrag am { $until }.
+summary-fault-waived = <strong>Der Rat hat die Strafe von { $amount } erlassen.</strong>
+summary-fault-lost = <strong>Von der Sicherheitsleistung sind { $amount } verfallen.</strong> Die Einspruchsfrist endete am { $until }.
 
 ## tasks/list.html
 
-lead-tasks-none = Es gibt noch keine Aufgabe. Eine Aufgabe sagt, was die Verbünde einem Modell beibringen, und zu welchen Bedingungen.
-lead-tasks-running = <strong>{ $n ->
-        [one] Eine Aufgabe läuft
+summary-tasks-none = Noch keine Aufgaben. Eine Aufgabe legt fest, was die Verbünde zu welchen Bedingungen trainieren.
+summary-tasks-running = <strong>{ $n ->
+        [one] 1 Aufgabe läuft
        *[other] { $n } Aufgaben laufen
     }.</strong>
-lead-tasks-waiting = { $n ->
-        [one] Eine wartet
-       *[other] { $n } warten
-    } auf Zustimmung oder auf den Rat.
-lead-tasks-over = { $n ->
-        [one] Eine ist
-       *[other] { $n } sind
-    } zu Ende.
-state = Stand
+summary-tasks-waiting = { $n ->
+        [one] 1 Aufgabe ist pausiert oder wartet
+       *[other] { $n } Aufgaben sind pausiert oder warten
+    } auf Zustimmungen.
+summary-tasks-over = { $n ->
+        [one] 1 Aufgabe ist
+       *[other] { $n } Aufgaben sind
+    } beendet.
+status = Status
 all = Alle
 task = Aufgabe
-rounds-column = Runden fertig
-right-answers = Richtige Antworten
+rounds-completed = Abgeschlossene Runden
+accuracy = Genauigkeit
 approvals = Zustimmungen
-n-of = { $n } von { $all }
-needed = { $n } nötig
+n-of = { $n } von { $total }
+n-required = { $n } erforderlich
 
 ## tasks/new.html
 
-lead-draft = Sechs kurze Schritte. Nichts beginnt, bevor der Rat unterschrieben hat und die Verbünde zugestimmt haben.
-lead-draft-no-model = <strong>Die Zentrale kennt noch kein Basismodell.</strong> Wer eines hat, bietet es einmalig mit diesem Befehl an.
-step-model-is = Sie lehren einen kleinen Zusatz zu einem fertigen Sprachmodell. Das Modell selbst bleibt, wie es ist.
-starts-from = Diese Aufgabe setzt bei einem früheren Modell an.
-name-hint = Kleinbuchstaben, Ziffern und Bindestriche. Alle sehen ihn.
-as-before = Wie in der früheren Aufgabe
-task_template-is = Ein Zusatz von { $size } ({ $method }); Datensätze mit bis zu { $tokens } Wortteilen.
-kind-choices = Es wählt eine von wenigen Antworten
-kind-chat = Es schreibt seine Antwort
-prompt-hint = {"{"}text{"}"} steht für den Text eines Datensatzes.
-labels-hint = Eine pro Zeile.
-example-hint = Niemals ein echter Patiententext: Alle Verbünde lesen ihn.
-finer = Feinere Einstellungen
-step-training-is = Diese Werte kommen mit dem Basismodell. Ändern Sie sie, wenn Sie wissen, warum.
-as-offered = Wie beim Modell angegeben
-step-rounds-is = Für jede Runde wird ausgelost, wer trainiert und wer bewertet.
-money-hint = Punkte werden aus einem Budget bezahlt, und Verbünde hinterlegen eine Kaution.
-step-networks-is = Jeder entscheidet selbst und kann jederzeit aussteigen. Auch Verbünde, die Sie nicht fragen, können zustimmen.
-step-terms-is = Die Verbünde lesen diese Bedingungen, bevor sie zustimmen. Danach kann niemand sie ändern.
-all-settings = Alle Einstellungen, für Fachleute
-to-the-council = An den Rat geben
+summary-draft = Definieren Sie die Aufgabe in sechs Schritten. Das Training beginnt erst, wenn der Rat signiert hat und die Verbünde zugestimmt haben.
+summary-draft-no-template = <strong>Noch keine Aufgabenvorlagen.</strong> Fügen Sie mit diesem Befehl für jedes Basismodell eine hinzu.
+step-model-hint = Die Verbünde trainieren einen kleinen Adapter für ein vortrainiertes Sprachmodell. Die Gewichte des Basismodells bleiben unverändert.
+starts-from = Diese Aufgabe baut auf einem früheren Modell auf.
+name-hint = Kleinbuchstaben, Ziffern und Bindestriche. Für alle sichtbar.
+same-as-earlier-task = Wie in der früheren Aufgabe
+task-template-hint = Adapter von { $size } ({ $method }), bis zu { $tokens } Tokens pro Beispiel.
+kind-choices = Klassifikation: Das Modell wählt eines von mehreren Labels
+kind-chat = Chat: Das Modell erzeugt Freitext
+prompt-hint = {"{"}text{"}"} wird durch den Text des Datensatzes ersetzt.
+labels-hint = Eines pro Zeile.
+example-hint = Verwenden Sie nie echte Patientendaten: Alle Verbünde können dies lesen.
+advanced-settings = Erweiterte Einstellungen
+step-training-hint = Die Standardwerte stammen aus der Aufgabenvorlage.
+template-default = Standard der Vorlage
+step-rounds-hint = In jeder Runde werden Proposer (sie trainieren) und Voter (sie bewerten die Vorschläge) ausgelost.
+money-hint = Punkte werden aus einem Budget vergütet, und die Verbünde hinterlegen eine Sicherheitsleistung.
+step-networks-hint = Jeder Verbund entscheidet selbst über die Teilnahme und kann jederzeit aussteigen. Auch nicht ausgewählte Verbünde können zustimmen.
+step-terms-hint = Die Verbünde prüfen diese Bedingungen vor ihrer Zustimmung. Später lassen sie sich nicht mehr ändern.
+full-spec = Vollständige Aufgabenspezifikation
+submit-to-council = Dem Rat vorlegen
 next = Weiter
-show-sample = Zeigen, was es lernt
+preview-example = Vorschau des Beispiels
 back = Zurück
-so-far-title = Bisher
+preview = Vorschau
 step-model = Modell
-step-model-asks = Was sollen die Verbünde bauen?
-step-records = Daten
-step-records-asks = Wie sehen die Datensätze aus?
+step-model-title = Name und Basismodell
+step-records = Datensätze
+step-records-title = Format der Datensätze
 step-training = Training
-step-training-asks = Wie stark sollen sie trainieren?
+step-training-title = Trainingseinstellungen
 step-rounds = Runden
-step-rounds-asks = Wie viele Runden, und wer tut was?
+step-rounds-title = Runden und Fristen
 step-networks = Verbünde
-step-networks-asks = Wer wird gefragt?
+step-networks-title = Zustimmungen anfragen
 step-terms = Bedingungen
-step-terms-asks = Ist es so gemeint?
+step-terms-title = Bedingungen prüfen
 draft-name = Name
-draft-purpose = Wozu es gut ist, in einem Satz
-draft-task_template = Basismodell
-draft-start_from = Das frühere Modell
-draft-kind = Wie antwortet das Modell?
-draft-system = Was dem Modell vor jedem Datensatz gesagt wird
-draft-prompt = Die Frage an das Modell
-draft-labels = Mögliche Antworten
-draft-example_text = Ein erfundener Datensatz
-draft-example_completion = Seine richtige Antwort
+draft-purpose = Zweck, in einem Satz
+draft-task_template = Aufgabenvorlage
+draft-start_from = Ausgangsmodell
+draft-kind = Art der Aufgabe
+draft-system = System-Prompt
+draft-prompt = Prompt
+draft-labels = Labels
+draft-example_text = Synthetischer Beispieldatensatz
+draft-example_completion = Erwartete Ausgabe
 draft-steps = Schritte pro Runde
-draft-batch_size = Datensätze pro Schritt
+draft-batch_size = Batch-Größe
 draft-learning_rate = Lernrate
-draft-rule = Updates werden vereint durch
+draft-rule = Aggregationsregel
 draft-rounds = Runden
-draft-proposers = Verbünde, die trainieren
-draft-voters = Verbünde, die bewerten
-draft-min_seats = Nötige Verbünde
-draft-training_s = Zeit zum Trainieren
-draft-committing_s = Zeit zum Bewerten
-draft-revealing_s = Zeit zum Entsiegeln
-draft-attesting_s = Zeit zum Bestätigen
-draft-appeal_s = Einspruchsfrist des Rats
-draft-notice_s = Wartezeit neuer Verbünde
-draft-with_money = Mit Geld
-draft-asked = Wer gefragt wird
-draft-fault-missing = Das wird gebraucht.
-draft-fault-invalid = So geht es nicht.
-draft-fault-too_small = Mindestens { $limit }.
-draft-fault-too_large = Höchstens { $limit }.
-draft-fault-unused = Das hat hier keine Verwendung.
-draft-fault-alike = Zwei sind gleich.
-draft-fault-unknown = Das ist keines der vorhandenen.
-draft-fault-taken = Eine andere Aufgabe hat das schon.
-draft-fault-other_layout = Das passt nicht zu diesem Basismodell.
-draft-fault-too_few_groups = Eine Runde braucht mehr. Fragen Sie mehr Verbünde oder verlangen Sie weniger.
-draft-fault-no_treasury = Dieses Konsortium arbeitet ohne Geld.
+draft-proposers = Proposer pro Runde
+draft-voters = Voter pro Runde
+draft-min_seats = Mindestzahl Verbünde
+draft-training_s = Frist für Training
+draft-committing_s = Frist für Commit
+draft-revealing_s = Frist für Reveal
+draft-attesting_s = Frist für Attestierung
+draft-appeal_s = Einspruchsfrist
+draft-notice_s = Wartefrist für neue Verbünde
+draft-with_money = Vergütung und Sicherheitsleistung
+draft-requested_nodes = Verbünde
+draft-error-missing = Pflichtfeld.
+draft-error-invalid = ungültiger Wert.
+draft-error-too_small = mindestens { $limit }.
+draft-error-too_large = höchstens { $limit }.
+draft-error-unused = für diese Aufgabe nicht anwendbar.
+draft-error-alike = enthält Duplikate.
+draft-error-unknown = keine der verfügbaren Optionen.
+draft-error-taken = wird bereits von einer anderen Aufgabe verwendet.
+draft-error-other_layout = mit diesem Basismodell nicht kompatibel.
+draft-error-too_few_groups = zu wenige für eine Runde. Wählen Sie mehr Verbünde aus oder senken Sie die Mindestzahl.
+draft-error-no_treasury = dieses Konsortium hat keine Treasury.
 
-## tasks/parts.html
+## tasks/macros.html
 
-so-far = bisher { $time }
-to-come = folgt
-awaited = Es fehlt noch: { $names }. Verbleibende Zeit: { $time }
-awaited-late = Die Zeit ist um, und von { $names } kam nichts.
-right-from = richtig, vorher { $before }
-right-at-first = richtig, vor dem Training
-right = richtig
-not-measured = noch nicht gemessen
-terms-draw = In { $rounds ->
+elapsed = bisher { $time }
+pending = ausstehend
+waiting-for = Warten auf { $names }. Verbleibende Zeit: { $time }
+waiting-overdue = Die Frist ist ohne Antwort von { $names } abgelaufen.
+accuracy-from = Genauigkeit, zuvor { $before }
+accuracy-baseline = Genauigkeit vor dem Training
+accuracy-caption = Genauigkeit
+not-evaluated = noch nicht evaluiert
+terms-draw = Die Aufgabe hat { $rounds ->
         [one] 1 Runde
-       *[other] jeder von { $rounds } Runden
-    } werden bis zu { $proposers } Verbünde zum Trainieren und bis zu { $voters } zum Bewerten ausgelost. Alle können die Auslosung prüfen.
-terms-seats = Eine Runde beginnt, wenn { $seats } Verbünde teilnehmen. Verbünde unter einem Dach zählen als einer.
-terms-start = Keine beginnt vor dem { $time }.
-terms-notice = Wartezeit für Verbünde, die später beitreten: { $time }
-terms-time = Es gibt höchstens { $training } zum Trainieren, { $scoring } zum Bewerten, je { $revealing } zum Abgeben und Entsiegeln und { $attesting } zum Bestätigen.
-terms-tolerance = Ein Update wird angenommen, außer die Bewertenden finden, dass es die Antworten deutlich verschlechtert (ein Gewinn unter { $limit }).
-terms-points = Eine Runde, die ein neues Modell ergibt, hat bis zu 1.000 Punkte: 600 für die Trainierenden, zu fast gleichen Teilen bei gleich guten Updates, und 400 für die, deren Bewertungen mit denen der anderen übereinstimmen. Nur ein abgelehntes Update kostet Punkte.
-terms-money = Punkte werden aus einem Budget bezahlt. Jeder Verbund hinterlegt eine Kaution und verliert davon 1 % für Schweigen, 5 % für nicht entsiegelte Bewertungen und 20 % für eine defekte Datei.
-terms-no-money = Es fließt kein Geld: Niemand zahlt, wird bezahlt oder bestraft.
-terms-council = Der Rat kann die Aufgabe anhalten oder beenden. Nach einer Runde hat er { $time } Zeit, ihre Punkte zurückzunehmen. Ein Verbund kann jederzeit aussteigen.
-terms-records = Patientendaten bleiben in den Kliniken. Modell-Updates, Kennzahlen zum Training, Bewertungen und Unterschriften verlassen sie.
-sample = Ein erfundener Datensatz. Das Modell liest alles und lernt den markierten Teil.
-what-it-learns = Was es lernt
-answers = Antworten
-free-answers = Freier Text
+       *[other] { $rounds } Runden
+    }. Pro Runde werden bis zu { $proposers } Proposer für das Training und bis zu { $voters } Voter für die Bewertung ausgelost. Die Auslosung ist für alle überprüfbar.
+terms-seats = Eine Runde erfordert { $seats } teilnehmende Verbünde. Verbünde derselben Gruppe zählen als einer.
+terms-start = Keine Runde startet vor dem { $time }.
+terms-notice = Wartefrist für Verbünde, die später beitreten: { $time }
+terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
+terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats).
+terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte: 600 an die Proposer, zu fast gleichen Teilen für gleich gute Vorschläge, und 400 an die Voter, deren Scores mit denen der anderen übereinstimmen. Nur ein abgelehnter Vorschlag kostet Punkte.
+terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für einen defekten Adapter.
+terms-no-money = Die Aufgabe sieht keine Vergütung, Sicherheitsleistung oder Strafen vor.
+terms-council = Der Rat kann die Aufgabe pausieren oder beenden und hat nach einer Runde { $time } Zeit, ihre Punkte zu annullieren. Ein Verbund kann jederzeit aussteigen.
+terms-records = Patientendaten bleiben in den Kliniken. Adapter-Updates, Trainingsmetriken, Scores und Signaturen verlassen sie.
+example-caption = Synthetisches Beispiel. Das Modell lernt, den markierten Teil zu erzeugen.
+training-objective = Trainingsziel
+output = Ausgabe
+free-text = Freitext
 base-model = Basismodell
 steps-of = { $steps ->
         [one] 1 Schritt
        *[other] { $steps } Schritte
-    } mit je { $records ->
-        [one] 1 Datensatz
-       *[other] { $records } Datensätzen
-    } pro Klinik und Runde
-no-spec = Die Zentrale hat das Dokument dieser Aufgabe nicht.
+    } pro Klinik und Runde, Batch-Größe { $records }
+no-spec = Dem Hub liegt die Spezifikation dieser Aufgabe nicht vor.
 stage-running = Läuft
-stage-waiting = Wartet auf Zustimmung
-stage-paused = Angehalten
-stage-ending = Endet
+stage-waiting = Wartet auf Zustimmungen
+stage-paused = Pausiert
+stage-ending = Wird beendet
 stage-cancelled = Vorzeitig beendet
-stage-expired = Verfallen
-stage-finished = Fertig
-phase-requested = Auslosung
+stage-expired = Abgelaufen
+stage-finished = Abgeschlossen
+phase-requested = Angefordert
 phase-training = Training
-phase-opening = Abgabe
-phase-committing = Bewertung
-phase-revealing = Entsiegelung
-phase-attesting = Bestätigung
-phase-final = Abgeschlossen
-phase-rejected = Kein besseres Modell
+phase-opening = Öffnung
+phase-committing = Commit
+phase-revealing = Reveal
+phase-attesting = Attestierung
+phase-final = Final
+phase-rejected = Verworfen
 phase-aborted = Abgebrochen
-now-requested = Es wird ausgelost, wer trainiert und wer bewertet.
-now-training = Die gezogenen Verbünde trainieren in ihren Kliniken. Jeder versiegelt ein Update.
-now-opening = Die Updates werden entsiegelt. Abschreiben geht jetzt nicht mehr.
-now-committing = Die Verbünde erproben jedes Update an eigenen Daten und versiegeln ihre Bewertungen.
-now-revealing = Die Bewertungen werden entsiegelt.
-now-attesting = Jeder Verbund führt die angenommenen Updates selbst zusammen und bestätigt, dass er dasselbe Modell erhält.
-rule-mean = Einfacher Mittelwert
-rule-coordinate_median = Median (gegen Ausreißer)
-rule-trimmed_mean = Gestutzter Mittelwert
-missed-training = Kein Update von { $name }.
-missed-opening = Das Update von { $name } wurde nicht abgegeben.
-missed-committing = Keine Bewertungen von { $name }.
-missed-revealing = { $name } hat seine Bewertungen nicht entsiegelt.
-missed-attesting = { $name } hat das Ergebnis nicht bestätigt.
-why-unknown = Die Zentrale kennt den Grund nicht.
-why-not_connected = Der Verbund ist nicht mit der Zentrale verbunden.
-why-no_reply = Der Verbund wurde gefragt und hat nicht geantwortet.
-why-node_failed = Seine Software ist ausgefallen.
-why-inner_failed = Die Arbeit ist innerhalb des Verbunds gescheitert.
-why-too_late = Seine Kliniken wurden nicht rechtzeitig fertig.
-why-policy_refused = Die eigenen Regeln einer Klinik erlauben diese Arbeit nicht.
-why-not_approved = Der Verbund hat seine Zustimmung zurückgezogen.
-why-chain_unavailable = Der Verbund kann das gemeinsame Register nicht lesen.
-why-hub_unavailable = Der Verbund konnte keine Dateien mit der Zentrale austauschen. Das kann an der Zentrale liegen.
-why-wrong_key = Der Verbund unterschreibt mit einem anderen Schlüssel, als das Konsortium kennt.
-why-signer_unavailable = Das Programm, das seinen Schlüssel hält, antwortet nicht.
-why-reply_rejected = Was der Verbund gesendet hat, verletzt eine Regel.
-why-refused = Der Verbund hat abgelehnt.
-fault-silent = { $name } ist nicht erschienen
-fault-unrevealed = { $name } hat seine Bewertungen nicht entsiegelt
-fault-broken = { $name } hat eine defekte Datei gesendet
+phase-hint-requested = Proposer und Voter werden ausgelost.
+phase-hint-training = Die Proposer trainieren in ihren Kliniken. Jeder reicht einen versiegelten Vorschlag ein.
+phase-hint-opening = Die versiegelten Vorschläge werden geöffnet. Fremde Vorschläge lassen sich jetzt nicht mehr kopieren.
+phase-hint-committing = Die Voter bewerten jeden Vorschlag auf eigenen Datensätzen und geben ihre Stimmen verdeckt ab.
+phase-hint-revealing = Die Voter legen ihre Stimmen offen.
+phase-hint-attesting = Jeder Voter aggregiert die angenommenen Vorschläge selbst und attestiert das Ergebnis.
+rule-mean = Mittelwert
+rule-coordinate_median = Koordinatenweiser Median (robust gegen Ausreißer)
+rule-trimmed_mean = Getrimmter Mittelwert
+missed-training = { $name } hat keinen Vorschlag eingereicht.
+missed-opening = Der Vorschlag von { $name } wurde nicht geöffnet.
+missed-committing = { $name } hat keine Stimme abgegeben.
+missed-revealing = { $name } hat seine Stimme nicht offengelegt.
+missed-attesting = { $name } hat keine Attestierung eingereicht.
+absence-reason-unknown = Der Grund ist unbekannt.
+absence-reason-not_connected = Der Node ist nicht mit dem Hub verbunden.
+absence-reason-no_reply = Der Node hat auf die Anfrage nicht geantwortet.
+absence-reason-node_failed = Im Node ist ein Fehler aufgetreten.
+absence-reason-inner_failed = Der Job ist innerhalb des Verbunds fehlgeschlagen.
+absence-reason-too_late = Die Kliniken wurden nicht rechtzeitig fertig.
+absence-reason-policy_refused = Die Richtlinie einer Klinik hat den Job abgelehnt.
+absence-reason-not_approved = Der Verbund hat seine Zustimmung widerrufen.
+absence-reason-chain_unavailable = Der Node erreicht die Blockchain nicht.
+absence-reason-hub_unavailable = Der Node konnte keine Artefakte mit dem Hub austauschen. Die Ursache kann beim Hub liegen.
+absence-reason-wrong_key = Der Node signiert nicht mit dem registrierten Schlüssel.
+absence-reason-signer_unavailable = Der Signaturdienst antwortet nicht.
+absence-reason-reply_rejected = Die Antwort wurde als ungültig abgewiesen.
+absence-reason-refused = Der Node hat die Anfrage abgelehnt.
+fault-silent = { $name } hat nicht geantwortet
+fault-unrevealed = { $name } hat seine Stimme nicht offengelegt
+fault-broken = { $name } hat einen defekten Adapter eingereicht
 
 ## tasks/points.html
 
-lead-round-voided = Der Rat hat ihre Punkte zurückgenommen.
-points-for-it = Punkte dafür
-voided = zurückgenommen
-points-lost = Jede Zahl gilt für Training und Bewerten zusammen. Punkte verliert nur ein abgelehntes oder defektes Update.
-void = Die Punkte zurücknehmen …
+summary-round-voided = Der Rat hat die Punkte dieser Runde annulliert.
+points-awarded = Vergebene Punkte
+voided = annulliert
+points-lost = Jeder Wert umfasst Vorschlag und Abstimmung. Nur ein abgelehnter oder defekter Vorschlag kostet Punkte.
+void = Runde annullieren …
 
-## tasks/record.html
+## tasks/processing_record.html
 
-lead-record = <strong>{ $n ->
-        [one] Ein Verbund nimmt
+summary-processing-record = <strong>{ $n ->
+        [one] 1 Verbund nimmt
        *[other] { $n } Verbünde nehmen
-    } an dieser Aufgabe teil. Die Patientendaten bleiben in den Kliniken.</strong> Das weiß die Zentrale für Artikel 30 DSGVO, Stand { $time }.
-processing = Die Verarbeitung
-what-is-done = Was geschieht
-what-is-done-is = Kliniken trainieren auf ihren eigenen Rechnern einen Zusatz ({ $method }) zum Sprachmodell { $model }. Die Updates der Verbünde werden bewertet und zusammengeführt.
-records-choices = Texte mit je einer dieser Antworten: { $labels }.
-records-chat = Fragen oder Gespräche mit je einer geschriebenen Antwort.
+    } an dieser Aufgabe teil. Patientendaten bleiben in den Kliniken.</strong> Dieser Bericht enthält die Angaben nach Art. 30 DSGVO, die dem Hub vorliegen (Stand: { $time }).
+processing = Verarbeitungstätigkeit
+description = Beschreibung
+processing-description = Kliniken trainieren auf eigenen Rechnern einen Adapter ({ $method }) für das Sprachmodell { $model }. Die Vorschläge der Verbünde werden bewertet und aggregiert.
+records-choices = Texte mit je einem dieser Labels: { $labels }.
+records-chat = Prompts oder Dialoge mit je einer ausformulierten Antwort.
 period = Zeitraum
 period-over = Vom { $begin } bis { $end }.
-period-open = Seit { $begin }; noch nicht beendet.
-who-takes-part = Wer teilnimmt
-own-word = Kliniken und Datensätze nach eigener Angabe
+period-open = Seit { $begin } (laufend).
+participants = Teilnehmer
+self-reported = Anzahl der Kliniken und Datensätze laut Selbstauskunft
 hospitals = Kliniken
 records = Datensätze
-what = Was
+type = Art
 count = Anzahl
 size = Größe
-recipients = Wer es lesen kann
+recipients = Empfänger
 measures = Technische Maßnahmen
-retention = Wie lange es aufbewahrt wird
-retention-unnamed = Dateien, die keine Runde nennt, werden nach { $n ->
+retention = Aufbewahrung
+retention-unnamed = Artefakte, auf die keine Runde verweist, werden nach { $n ->
         [one] 1 Tag
        *[other] { $n } Tagen
-    } entfernt.
-to-fill-in = Was die Verantwortlichen ergänzen müssen
-hub-cannot-know = die Zentrale kann es nicht wissen
-transfer-adapter = Modell-Updates
-transfer-report = Kennzahlen zum Training
-transfer-vote = Bewertungen
-transfer-attestation = Bestätigungen
-recipient-hub = wer die Zentrale betreibt
-recipient-token_holders = alle Verbünde und alle mit einem Zugang zur Zentrale
-recipient-chain_readers = alle, die das gemeinsame Register lesen können
-measure-records_stay_in_hospitals = Datensätze werden nur in der Klinik gelesen, die sie hält.
+    } gelöscht.
+to-be-completed = Vom Verantwortlichen zu ergänzen
+to-be-completed-hint = dem Hub nicht bekannt
+transfer-adapter = Adapter
+transfer-report = Trainingsberichte
+transfer-vote = Stimmen
+transfer-attestation = Attestierungen
+recipient-hub = der Betreiber des Hubs
+recipient-token_holders = alle Verbünde und alle mit Zugriff auf den Hub
+recipient-chain_readers = alle mit Lesezugriff auf die Blockchain
+measure-records_stay_in_hospitals = Datensätze werden nur in der Klinik gelesen, die sie speichert.
 measure-approval_by_each_network = Jeder Verbund stimmt der Aufgabe mit seinem eigenen Schlüssel zu.
-measure-council_signs_actions = Verbünde werden nur mit den Unterschriften des Rats aufgenommen und Aufgaben nur so angelegt.
-measure-signed_messages = Alles, was ein Verbund abgibt, ist unterschrieben.
-measure-artifacts_checked_by_digest = Jede Datei wird an ihrem Fingerabdruck geprüft.
-measure-proposals_scored_by_vote = Andere Verbünde bewerten jedes Update, bevor es angenommen wird.
-measure-access_by_role = Der Zugriff auf die Zentrale richtet sich nach Rollen.
-measure-audit_log_anchored = Das Prüfprotokoll wird im gemeinsamen Register versiegelt.
-measure-tls = Verbindungen zur Zentrale sind verschlüsselt.
-measure-single_sign_on = Personen melden sich über den Dienst ihrer Organisation an.
-retention-named_artifacts_kept = Die Zentrale bewahrt Updates, Berichte und Modelle unbefristet auf.
-retention-audit_log_kept = Ihr Prüfprotokoll bewahrt sie unbefristet auf.
-retention-chain_not_erasable = Bewertungen, Fingerabdrücke und Unterschriften im gemeinsamen Register lassen sich nicht löschen.
-fill-controllers = Verantwortliche und ihre Kontaktdaten
-fill-data_protection_officer = Datenschutzbeauftragte
-fill-purpose = Zweck
-fill-legal_basis = Rechtsgrundlage
-fill-data_subjects = Kategorien betroffener Personen
-fill-personal_data_categories = Kategorien personenbezogener Daten
-fill-processors = Auftragsverarbeiter
-fill-third_countries = Übermittlungen in Drittländer
-fill-erasure_at_hospitals = Löschfristen in den Kliniken
-fill-organisational_measures = Organisatorische Maßnahmen
+measure-council_signs_actions = Die Aufnahme von Verbünden und das Erstellen von Aufgaben erfordern die Signaturen des Rats.
+measure-signed_messages = Alles, was ein Verbund einreicht, ist signiert.
+measure-artifacts_checked_by_digest = Jedes Artefakt wird anhand seines Hashs geprüft.
+measure-proposals_scored_by_vote = Andere Verbünde bewerten jeden Vorschlag, bevor er angenommen wird.
+measure-access_by_role = Der Zugriff auf den Hub ist rollenbasiert.
+measure-audit_log_anchored = Das Audit-Log wird auf der Blockchain verankert.
+measure-tls = Verbindungen zum Hub sind mit TLS verschlüsselt.
+measure-single_sign_on = Benutzer melden sich per Single Sign-on an.
+retention-named_artifacts_kept = Der Hub bewahrt Vorschläge, Berichte und Modelle unbefristet auf.
+retention-audit_log_kept = Der Hub bewahrt sein Audit-Log unbefristet auf.
+retention-chain_not_erasable = Scores, Hashes und Signaturen auf der Blockchain können nicht gelöscht werden.
+controller-field-controllers = Verantwortliche und ihre Kontaktdaten
+controller-field-data_protection_officer = Datenschutzbeauftragte
+controller-field-purpose = Zweck
+controller-field-legal_basis = Rechtsgrundlage
+controller-field-data_subjects = Kategorien betroffener Personen
+controller-field-personal_data_categories = Kategorien personenbezogener Daten
+controller-field-processors = Auftragsverarbeiter
+controller-field-third_countries = Übermittlungen in Drittländer
+controller-field-erasure_at_hospitals = Löschfristen in den Kliniken
+controller-field-organisational_measures = Organisatorische Maßnahmen
 
 ## tasks/round.html
 
-lead-round-final = <strong>Sie hat ein neues Modell ergeben.</strong>
-lead-round-no-better = <strong>Das Modell bleibt, wie es war.</strong> Es wurden genug Updates angenommen, doch die meisten Bewertenden fanden das gemeinsame Modell schlechter als das vorige.
-lead-round-mostly-refused = <strong>Die meisten Updates wurden abgelehnt; das Modell bleibt, wie es war.</strong>
-lead-round-aborted = <strong>Sie wurde abgebrochen und zählt nicht.</strong> Zu wenige haben geantwortet oder zugestimmt, oder die Aufgabe wurde angehalten.
-lead-round-open = <strong>Sie läuft.</strong>
-lead-round-updates = { $n } von { $all } Updates wurden angenommen.
-open-its-model = Ihr Modell öffnen
-what-each-added = Was jedes Update gebracht hat
-bars-legend = rechts der Linie: bessere Antworten. Links der Striche: abgelehnt
-report = { $sites ->
+summary-round-final = <strong>Diese Runde hat ein neues Modell ergeben.</strong>
+summary-round-better = <strong>Die Genauigkeit stieg von { $before } auf { $now }.</strong>
+summary-round-worse = <strong>Die Genauigkeit auf den Testdaten sank von { $before } auf { $now }.</strong>
+summary-round-same = <strong>Die Genauigkeit liegt bei { $now } (zuvor { $before }); die Änderung ist nicht signifikant.</strong>
+summary-round-no-better = <strong>Das Modell bleibt unverändert.</strong> Es wurden genügend Vorschläge angenommen, aber die meisten Voter bewerteten das Aggregat schlechter als seinen Vorgänger.
+summary-round-mostly-refused = <strong>Die meisten Vorschläge wurden abgelehnt, daher bleibt das Modell unverändert.</strong>
+summary-round-aborted = <strong>Diese Runde wurde abgebrochen und zählt nicht.</strong> Zu wenige Verbünde haben geantwortet oder übereingestimmt, oder die Aufgabe wurde pausiert.
+summary-round-open = <strong>Diese Runde läuft.</strong>
+summary-round-proposals = { $n } von { $total } Vorschlägen wurden angenommen.
+view-model = Modell ansehen
+proposal-effects = Effekt der Vorschläge
+bars-legend = Median der Loss-Reduktion in Nats; links der gestrichelten Linie abgelehnt
+training-report = Laut Selbstauskunft: { $sites ->
         [one] 1 Klinik
        *[other] { $sites } Kliniken
     }, { $records ->
         [one] 1 Datensatz
        *[other] { $records } Datensätze
-    }, nach eigener Angabe.
-report-loss = Sein Fehler im Training ging von { $first } auf { $last }.
+    }.
+report-loss = Trainings-Loss: von { $first } auf { $last }.
 not-scored = Nicht bewertet
 being-scored = Wird bewertet
 sealed = Versiegelt
 still-training = Trainiert noch
-nothing-came = Nichts kam
-loss-rose = Sein eigener Bericht weist auf das Training: Der Fehler stieg. Fragen Sie den Verbund, was sich an seinen Daten geändert hat.
-who-was-missing = Wer fehlte, und warum
-a-fault = Ein Verstoß: { $what }.
-who-did-what = Wer wann was tat
-began-took = { $time }; insgesamt { $took }
-dashed = Gestrichelt: Nichts kam
-who-scored-how = Wer wie bewertet hat
-sealed-until = versiegelt, bis alle da waren
-scored-by = Bewertet von
-its-own = eigenes
+not-submitted = Nicht eingereicht
+loss-rose = Laut eigenem Bericht ist der Trainings-Loss gestiegen. Fragen Sie den Verbund, ob sich seine Daten geändert haben.
+absences-and-faults = Ausfälle und Verstöße
+fault-label = Verstoß: { $what }.
+timeline = Zeitverlauf
+timeline-hint = Start { $time }, Dauer { $duration }
+timeline-legend-missing = Gestrichelt: nicht eingereicht
+scores-by-voter = Scores nach Voter
+scores-by-voter-hint = in Nats; bis zur Reveal-Phase verdeckt
+voter = Voter
+own-proposal = eigener Vorschlag
 not-received = Nicht erhalten
-what-travelled = Was die Verbünde verlassen hat
+data-transferred = Von den Verbünden übermittelte Daten
 patient-records = Patientendaten
 none = Keine
-updates = Updates
-files-of = { $n ->
-        [one] 1 Datei
-       *[other] { $n } Dateien
-    } zu { $size }
-scores = Bewertungen
-of-networks = von { $n ->
+proposals = Vorschläge
+adapters-of-size = { $n } Adapter zu { $size }
+votes = Stimmen
+from-networks = von { $n ->
         [one] 1 Verbund
        *[other] { $n } Verbünden
     }
-settled = Endgültig
+confirmed = Auf der Blockchain bestätigt
 yes = Ja
-not-settled = Noch nicht: Das gemeinsame Register kann sich noch ändern.
-model-before = Modell davor
-model-after = Modell danach
+not-confirmed = Noch nicht: Eine Reorganisation der Blockchain kann das Ergebnis noch ändern.
+parent-digest = Vorgänger
+aggregate-digest = Aggregat
 gas = Gas
-lead-round-better = <strong>Sie hat das Modell verbessert: { $now } richtig, vorher { $before }.</strong>
-lead-round-worse = <strong>Bei den Testdaten wurde das Modell schlechter: { $now } richtig, vorher { $before }.</strong>
-lead-round-same = <strong>Das neue Modell antwortet zu { $now } richtig, vorher zu { $before }; das kann Zufall sein.</strong>
 standing-accepted = Angenommen
 standing-refused = Abgelehnt
-standing-unscored = Zu wenige Bewertungen
+standing-unscored = Zu wenige Scores
 standing-broken = Defekt
 standing-undecided = Unentschieden
-standing-why-refused = <strong>Abgelehnt: Damit antwortet das Modell deutlich schlechter.</strong> Die mittlere Bewertung der anderen ist { $gain }, die Grenze ist { $limit }.
-standing-why-unscored = <strong>Ausgelassen: Zu wenige Verbünde haben es bewertet.</strong> Sein Verbund kann nichts dafür.
-standing-why-broken = <strong>Ausgelassen: Die meisten Bewertenden konnten die Datei nicht verwenden.</strong>
-standing-why-undecided = <strong>Unentschieden: Die fehlenden Bewertungen hätten den Ausschlag geben können.</strong> Sein Verbund kann nichts dafür.
+standing-reason-refused = <strong>Abgelehnt: Dieser Vorschlag verschlechtert das Modell deutlich.</strong> Der Median der Scores der anderen Verbünde ist { $effect }, der Schwellenwert { $limit }.
+standing-reason-unscored = <strong>Nicht berücksichtigt: Zu wenige Voter haben den Vorschlag bewertet.</strong> Das wird dem Proposer nicht angelastet.
+standing-reason-broken = <strong>Nicht berücksichtigt: Für die meisten Voter war die Adapterdatei unbrauchbar.</strong>
+standing-reason-undecided = <strong>Unentschieden: Die fehlenden Stimmen hätten das Ergebnis ändern können.</strong> Das wird dem Proposer nicht angelastet.
 
 ## tasks/task.html
 
-lead-task-learnt = <strong>Das Modell antwortet zu { $now } richtig; vor dem Training zu { $before }.</strong>
-lead-task-measured = <strong>Das Modell antwortet zu { $now } richtig; nach Runde { $n } zu { $before }.</strong>
-lead-task-waiting = <strong>{ $n ->
-        [one] Ein weiterer Verbund muss
+summary-task-accuracy = <strong>Die Genauigkeit liegt bei { $now }, vor dem Training bei { $before }.</strong>
+summary-task-accuracy-since = <strong>Die Genauigkeit liegt bei { $now }, nach Runde { $n } lag sie bei { $before }.</strong>
+summary-task-waiting = <strong>{ $n ->
+        [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen
-    } teilnehmen, bevor eine Runde beginnen kann.</strong>
-lead-task-round = Runde { $n } von { $all } läuft: { $phase }.
-lead-task-early = Sie beginnt von selbst am { $time }.
-lead-task-deposits = Sie beginnt, wenn { $n } Verbünde ihre Kaution hinterlegt haben.
-pause = Anhalten
+    } teilnehmen, bevor eine Runde starten kann.</strong>
+summary-task-round = Runde { $n } von { $total } läuft (Phase: { $phase }).
+summary-task-scheduled = Die Aufgabe startet automatisch am { $time }.
+summary-task-collateral = Die Aufgabe startet, sobald { $n } Verbünde ihre Sicherheitsleistung hinterlegt haben.
+summary-task-running = Die nächste Runde startet automatisch.
+summary-task-paused = Die Aufgabe ist nach { $n } von { $total } Runden pausiert, bis der Rat sie fortsetzt.
+summary-task-ending = Der Rat hat die Aufgabe beendet. Ihre letzte Runde ist noch offen.
+summary-task-cancelled = Der Rat hat die Aufgabe nach { $n } von { $total } Runden beendet.
+summary-task-expired = Die Aufgabe ist nach { $n } von { $total } Runden wegen zu langer Inaktivität abgelaufen.
+summary-task-finished = Die Aufgabe wurde nach { $total ->
+        [one] 1 Runde
+       *[other] { $total } Runden
+    } abgeschlossen.
+pause = Pausieren
 unpause = Fortsetzen
-end-early = Vorzeitig beenden …
-round-now = Runde { $n } jetzt
-curve = Richtige Antworten nach jeder Runde
-on-records = bei { $n ->
+cancel-task = Vorzeitig beenden …
+current-round = Runde { $n } (läuft)
+accuracy-by-round = Genauigkeit pro Runde
+on-records = auf { $n ->
         [one] 1 Testdatensatz
        *[other] { $n } Testdatensätzen
     }
 rounds = Runden
 round = Runde
 result = Ergebnis
-right-column = Richtig
-took = Dauer
-worth-a-look = Einen Blick wert
-taken-in = { $n } von { $all } Updates angenommen
-left-out = Das Update von { $name } blieb draußen
-approved-of = { $n } zugestimmt, { $needed } nötig
+duration = Dauer
+warnings = Warnungen
+proposals-accepted = { $n } von { $total } Vorschlägen angenommen
+proposal-not-accepted = Der Vorschlag von { $name } wurde nicht angenommen.
+approved-of = { $n } zugestimmt, { $needed } erforderlich
 network = Verbund
-its-answer = Seine Antwort
+approval = Zustimmung
 points = Punkte
-deposit = Kaution
+collateral = Sicherheitsleistung
 approved = Zugestimmt
-in-notice = Der Verbund kam später dazu und wartet noch auf seinen Platz.
+in-notice = Kürzlich beigetreten; die Wartefrist läuft noch.
 declined = Abgelehnt
-revoked = Ausgestiegen
-not-approved = Hat nicht zugestimmt
+revoked = Widerrufen
+not-approved = Nicht zugestimmt
 terms = Bedingungen
 number = Nummer
-digest-of-terms = Fingerabdruck der Bedingungen
-digest-of-spec = Fingerabdruck des Aufgabendokuments
+terms-digest = Hash der Bedingungen
+spec-digest = Hash der Aufgabenspezifikation
 budget = Budget
-paid-in = Eingezahlt
+funded = Eingezahlt
 paid-out = Ausgezahlt
-paid-back = Zurückgegeben
-how-to-pay = Geld bewegt nur der eigene Schlüssel seines Besitzers:
-papers = Unterlagen
-record = Verzeichnis der Verarbeitungstätigkeiten
-record-for = Der Bericht für Ihre Datenschutzbeauftragten.
-evidence = Nachweise mit ihren Belegen
-evidence-is = Sie lassen sich ohne die Zentrale prüfen. Sie enthalten das ganze Prüfprotokoll, mit Namen von Personen.
-like-this = Eine Aufgabe wie diese entwerfen
-lead-task-running = Die nächste Runde beginnt von selbst.
-lead-task-paused = Sie ist nach { $n } von { $all } Runden angehalten, bis der Rat sie fortsetzt.
-lead-task-ending = Der Rat hat sie beendet; ihre letzte Runde ist noch offen.
-lead-task-cancelled = Der Rat hat sie nach { $n } von { $all } Runden beendet.
-lead-task-expired = Sie stand zu lange still und endete nach { $n } von { $all } Runden.
-lead-task-finished = { $all ->
-        [one] Ihre Runde ist
-       *[other] Ihre { $all } Runden sind
-    } fertig.
+refunded = Erstattet
+how-to-pay = Zahlungen müssen mit dem Schlüssel des Kontoinhabers signiert werden:
+compliance-reports = Compliance-Berichte
+processing-record = Verzeichnis der Verarbeitungstätigkeiten
+processing-record-hint = Für Ihre Datenschutzbeauftragten.
+evidence = Nachweispaket
+evidence-hint = Ohne den Hub prüfbar. Enthält das gesamte Audit-Log einschließlich der Benutzernamen.
+duplicate-task = Ähnliche Aufgabe entwerfen

@@ -1,684 +1,687 @@
-### All that the dashboard says, in English. The syntax is that of Project Fluent.
-### A text whose id begins with lead- opens a page; tests/integration/orchestrator/dashboard/test_page_summaries.py shows each.
+### The dashboard's English messages, in Project Fluent syntax, grouped by the template that uses them.
+### Messages named summary-* appear below a page's title. Every language defines the same ids and variables.
 
 ## base.html
 
-skip = Skip to the content
-pages = Pages
+skip = Skip to content
+navigation = Main navigation
 live = Live
-live-lost = The connection to the hub is lost. What you see may be old. Trying again …
-live-ended = Your session has ended. What you typed is still here.
-sign-in-elsewhere = Sign in, in a new tab
-theme = Switch between light and dark
+live-lost = Connection to the hub lost. This page may be out of date. Reconnecting …
+live-ended = Your session has expired. Your input has been kept.
+sign-in-new-tab = Sign in in a new tab
+theme = Toggle dark mode
 sign-out = Sign out
 copied = Copied
-place-overview = Overview
-place-own = Your network
-place-networks = Networks
-place-tasks = Tasks
-place-models = Models
-place-council = Council
-place-ledger = Ledger
-place-audit = Audit
-place-settings = Settings
+nav-overview = Overview
+nav-own = Your network
+nav-networks = Networks
+nav-tasks = Tasks
+nav-models = Models
+nav-council = Council
+nav-ledger = Ledger
+nav-audit = Audit log
+nav-settings = Settings
 role-admin = Administrator
 role-operator = Operator
 role-auditor = Auditor
 role-coordinator = Round coordinator
-role-host = On the hub's machine
-role-none = Stranger
+role-host = Hub host
+role-none = Unauthenticated
 unit-days = { $n ->
-        [one] 1 day
-       *[other] { $n } days
+        [one] 1 day
+       *[other] { $n } days
     }
-unit-hours = { $n } h
-unit-minutes = { $n } min
-unit-seconds = { $n } s
+unit-hours = { $n } h
+unit-minutes = { $n } min
+unit-seconds = { $n } s
 list-and = { $first } and { $last }
 list-more = { $n } more
-list-none = nobody
+list-none = none
 
 ## ui.html
 
-print = Print, or save as PDF
-key-of = The key of { $network }
+print = Print or save as PDF
+node-key-of = Node key of { $network }
 task-n = Task { $n }
 task-round = { $task }, round { $round }
 round-n = Round { $n }
-before-training = Before
+baseline = Baseline
 copy = Copy
-for-machines = For a check by machine
-refused = That was not done.
-leave = Leave it as it is
-older = Older ones
-refused-invalid_field = Please check the marked field.
-refused-name_taken = Somebody has that name already.
-refused-wrong_check_number = The check number is not the same. Have it read out again. If it still differs, these are not that network's keys.
-refused-bad_passkey = The passkey was not accepted.
-refused-bad_signature = A signature in the file is not a member's.
-refused-invalid_governance_action = This is no valid file of a resolution.
-refused-other_action = This file belongs to another resolution.
-refused-unauthenticated = That did not sign you in.
-refused-not_allowed = You may not do that.
-refused-not_found = What you named is not there.
-refused-conflict = That does not fit how things stand now.
-refused-unavailable = That is not possible at the moment.
-refused-webhook_refused = Messages cannot be sent to this address.
-refused-initial_adapter_is_affected = That task begins with a model that has learnt from the withdrawn records.
+technical-details = Technical details
+request-failed = The request failed.
+cancel = Cancel
+older = Show older
+error-invalid_field = Check the highlighted field.
+error-name_taken = This name is already in use.
+error-wrong_check_number = The check number does not match. Ask the operator to read it out again. If it still differs, the keys do not belong to that network.
+error-bad_passkey = The passkey was not accepted.
+error-bad_signature = The file contains a signature that is not from a council member.
+error-invalid_governance_action = This is not a valid governance action file.
+error-other_action = This file belongs to a different governance action.
+error-unauthenticated = Sign-in failed.
+error-not_allowed = You do not have permission to do this.
+error-not_found = The requested item was not found.
+error-conflict = The request conflicts with the current state.
+error-unavailable = The service is temporarily unavailable.
+error-webhook_refused = Webhooks cannot be delivered to this URL.
+error-initial_adapter_is_affected = That task's initial adapter was trained on the withdrawn records.
 
-## ask.html
+## confirm.html
 
-reason = Why?
-reason-hint = Write nothing about a patient.
-ask-council = You prepare a resolution. It takes effect when the council's members have signed it.
-ask-dismiss = Dismiss { $name }?
-lead-ask-dismiss = It loses its access to the hub at once, even during a round, and is drawn no more. It keeps its points, and what it added stays in the models. If it owns its group, the group's unclaimed pay is held.
-ask-dismiss-yes = Prepare the dismissal
-ask-refuse = Refuse { $name }?
-lead-ask-refuse = It stays outside. With a new invitation it can ask again.
-ask-refuse-yes = Refuse
-ask-pause = Pause { $name }?
-lead-ask-pause = A round that is open ends without a result, and without blame for anybody. The last model stays.
-ask-pause-yes = Prepare the pause
-ask-unpause = Let { $name } go on?
-lead-ask-unpause = The next round begins from the last model.
-ask-unpause-yes = Prepare it
-ask-cancel = End { $name } for good?
-lead-ask-cancel = A round that is open is played to its end. No other begins. This cannot be undone.
-ask-cancel-yes = Prepare the end
-ask-void = Take back the points of round { $round }?
-lead-ask-void = Its model and its faults stay. This cannot be undone.
-ask-void-yes = Prepare it
-ask-waive = Waive the fine of { $name }?
-lead-ask-waive = It gets back what was set aside of its deposit. The fault stays on record.
-ask-waive-yes = Prepare the waiver
-ask-upheld = Let the fault of { $name } stand?
-lead-ask-upheld = The network reads your reason. The fault no longer waits for a decision.
-ask-upheld-yes = Let it stand
-ask-explained = What kept { $name }?
-lead-ask-explained = The consortium's administrator reads this before judging. Other networks do not.
-ask-explained-yes = Send it
-ask-discard = Discard this resolution?
-lead-ask-discard = The hub forgets it. Signatures that somebody has kept stay good until it expires.
-ask-discard-yes = Discard it
-ask-check = Check the whole log again?
-lead-ask-check = The hub reads every entry again. A long log takes some minutes.
-ask-check-yes = Check it
-ask-link = Make a sign-in link for { $name }?
-lead-ask-link = Whoever opens it can make a passkey in that name. If a passkey was lost, remove that one too.
-ask-link-yes = Make the link
-ask-remove-user = Remove { $name }?
-lead-ask-remove-user = This revokes their sessions and passkeys, and all tokens, invitations and webhooks that they created. People who got their passkey through this user's link need a new link, except you. With single sign-on, also remove the user at your identity provider.
-ask-remove-user-yes = Remove
-ask-remove-passkey = Remove this passkey?
-lead-ask-remove-passkey = Nobody can sign in with it any more, and other sessions of its owner end. Tokens, passkeys, invitations and webhooks that were created with it are revoked too.
-ask-remove-passkey-yes = Remove
-ask-rotate = Renew this access?
-lead-ask-rotate = You get a new secret. The old one is worthless from that moment: have the program's settings at hand.
-ask-rotate-yes = Renew it
-ask-revoke = Revoke this access?
-lead-ask-revoke = The program that uses it is shut out at once. Tokens, passkeys, invitations and webhooks that were created with it are revoked too.
-ask-revoke-yes = Revoke it
-ask-try = Send a message to try it?
-lead-ask-try = It says that it is only a try.
-ask-try-yes = Send it
-ask-remove-webhook = Tell this system nothing more?
-lead-ask-remove-webhook = Messages that it has not taken yet are dropped.
-ask-remove-webhook-yes = Remove
+reason = Reason
+reason-hint = Do not include patient data.
+needs-council = This drafts a governance action. It takes effect once enough council members have signed it.
+confirm-dismiss = Dismiss { $name }?
+summary-confirm-dismiss = The network loses access to the hub immediately, even during a round, and is no longer drawn. It keeps its points, and its contributions remain in the models. If it owns its group, the group's unclaimed payouts are held.
+confirm-dismiss-submit = Draft dismissal
+confirm-refuse = Refuse { $name }?
+summary-confirm-refuse = The network will not be admitted. It can enrol again with a new invite.
+confirm-refuse-submit = Refuse enrolment
+confirm-pause = Pause { $name }?
+summary-confirm-pause = Any open round is aborted, and no faults are recorded for it. The latest model is kept.
+confirm-pause-submit = Draft action
+confirm-unpause = Unpause { $name }?
+summary-confirm-unpause = The next round starts from the latest model.
+confirm-unpause-submit = Draft action
+confirm-cancel = Cancel { $name }?
+summary-confirm-cancel = Any open round runs to completion, and no further rounds start. This cannot be undone.
+confirm-cancel-submit = Draft action
+confirm-void = Void round { $round }?
+summary-confirm-void = The round's points are removed. Its model and faults are kept. This cannot be undone.
+confirm-void-submit = Draft action
+confirm-waive = Waive the fine for { $name }?
+summary-confirm-waive = The withheld collateral is returned to the network. The fault remains on record.
+confirm-waive-submit = Draft waiver
+confirm-upheld = Uphold the fault of { $name }?
+summary-confirm-upheld = The network can read your reason. The fault is removed from the pending decisions.
+confirm-upheld-submit = Uphold fault
+confirm-explained = Explain the fault of { $name }
+summary-confirm-explained = The consortium's administrator reads your explanation before deciding. Other networks cannot see it.
+confirm-explained-submit = Submit explanation
+confirm-discard = Discard this governance action?
+summary-confirm-discard = The hub deletes its copy. Signatures stored elsewhere remain valid until the action expires.
+confirm-discard-submit = Discard
+confirm-check = Verify the audit log again?
+summary-confirm-check = The hub verifies every entry. This can take a few minutes for a large log.
+confirm-check-submit = Start verification
+confirm-link = Create a sign-in link for { $name }?
+summary-confirm-link = Anyone who opens the link can register a passkey for this user. If a passkey was lost, remove it as well.
+confirm-link-submit = Create link
+confirm-remove-user = Remove { $name }?
+summary-confirm-remove-user = This revokes the user's sessions and passkeys, and all API tokens, invites and webhooks that they created. Users who registered a passkey through one of their links need a new link, except you. With single sign-on, also remove the user at your identity provider.
+confirm-remove-user-submit = Remove
+confirm-remove-passkey = Remove this passkey?
+summary-confirm-remove-passkey = It can no longer be used to sign in, and its owner's other sessions end. API tokens, passkeys, invites and webhooks that were created with it are also revoked.
+confirm-remove-passkey-submit = Remove
+confirm-rotate = Rotate this API token?
+summary-confirm-rotate = You get a new secret, and the old one stops working immediately. Be ready to update the application that uses it.
+confirm-rotate-submit = Rotate token
+confirm-revoke = Revoke this API token?
+summary-confirm-revoke = Applications that use it lose access immediately. API tokens, passkeys, invites and webhooks that were created with it are also revoked.
+confirm-revoke-submit = Revoke token
+confirm-test-webhook = Send a test event?
+summary-confirm-test-webhook = The webhook receives one event that is marked as a test.
+confirm-test-webhook-submit = Send test event
+confirm-remove-webhook = Remove this webhook?
+summary-confirm-remove-webhook = Pending deliveries are discarded.
+confirm-remove-webhook-submit = Remove
 
 ## audit.html
 
-lead-audit-empty = Nothing has been done at this hub yet.
-lead-audit-checking = <strong>The hub is checking the log:</strong> { $n } of { $all } entries so far, and nothing is wrong with them.
-lead-audit-gap = <strong>{ $n ->
-        [one] One entry was
+summary-audit-empty = The audit log has no entries yet.
+summary-audit-checking = <strong>Verification in progress:</strong> { $n } of { $total } entries checked, no problems found so far.
+summary-audit-gap = <strong>The log records that { $n ->
+        [one] 1 entry was
        *[other] { $n } entries were
-    } lost when a backup was restored, as the log itself says.</strong> The others are unchanged.
-lead-audit-whole = <strong>The log is whole: of { $n } entries that the hub had checked by { $time }, none was changed and none is missing.</strong>
-sealed-rows = { $n } of { $all } are sealed on the shared record.
-export-log = Export the log
-check-again = Check it again …
-check-yourself = Check it yourself
-check-yourself-is = You need not believe the hub. Export the log, and run this on any machine, with your own way to the shared record. The evidence of one task is on that task's page.
-user-or-word = Person or word
+    } lost when a backup was restored.</strong> All other entries are intact.
+summary-audit-intact = <strong>The audit log is intact.</strong> Entries verified as of { $time }: { $n }, none modified or missing.
+summary-audit-changed = <strong>Integrity check failed: entry { $n }, or another entry under the same anchor, was modified.</strong>
+summary-audit-missing = <strong>Integrity check failed: entry { $n } is missing.</strong>
+anchored-rows = Anchored on chain: { $n } of { $total }.
+export-log = Export log
+verify-again = Verify again …
+verify-independently = Verify independently
+verify-independently-hint = To verify the log without trusting the hub, export it and run this command on any machine, using your own RPC endpoint. Each task's page has an evidence bundle for that task.
+user-or-keyword = User or keyword
 role = Role
-outcome-done = Done
+outcome-done = Succeeded
 from-day = From (UTC)
 to-day = To (UTC)
 search = Search
-did-what = Did what
-who = Who
-none-further = None among these entries; older ones have not been searched yet.
-none-found = No entry is like that.
-lead-audit-changed = <strong>The log is not whole: entry { $n }, or one that was sealed with it, was changed.</strong>
-lead-audit-missing = <strong>The log is not whole: entry { $n } is missing.</strong>
-did-invite_network = Invited a network
-did-enrol = Asked to join
-did-approve_enrolment = Approved a request to join
-did-refuse_enrolment = Refused a request to join
-did-end_enrolment = Prepared a dismissal
-did-admit_node = Prepared an admission
-did-create_task = Prepared a task
-did-draft_task = Drafted a task
-did-pause_task = Prepared a pause
-did-unpause_task = Prepared a task's going on
-did-cancel_task = Prepared a task's end
-did-draft_action = Prepared a resolution
-did-submit_action = Handed in a resolution
-did-sign_action = Signed a resolution
-did-discard_action = Discarded a resolution
-did-approve_task = Approved a task
-did-decline_task = Said no to a task
-did-revoke_task = Left a task
-did-rotate_signer = Changed a network's key
-did-explain_fault = Explained a fault
-did-uphold_fault = Let a fault stand
-did-propose = Took in a sealed update
-did-open_proposal = Unsealed an update
-did-commit = Took in sealed scores
-did-reveal = Unsealed scores
-did-attest = Took in a confirmation
-did-report_absences = Noted who is missing
-did-create_grant = Let a network at a round's files
-did-put_artifact = Stored a file
-did-put_task_template = Offered a base model
-did-record_evaluation = Recorded a test result
-did-report_sites = Declared its hospitals
-did-report_egress = Declared what left a hospital
-did-publish_policy = Declared its rules
-did-report_withdrawal = Reported a withdrawn consent
-did-record_remedy = Recorded what was done about a withdrawal
-did-sign_in = Signed in with a secret
-did-show_sign_in = Opened a sign-in link
-did-sign_in_by_link = Signed in with a link
-did-sign_in_by_passkey = Signed in with a passkey
-did-finish_single_sign_on = Signed in by the organisation
-did-sign_in_node = Signed in with a network's key
-did-sign_out = Signed out
-did-add_passkey = Added a passkey
-did-remove_passkey = Removed a passkey
-did-create_user = Added a user
-did-delete_user = Removed a user
-did-create_user_link = Made a sign-in link for a user
-did-create_ticket = Made a sign-in link
-did-dashboard_link = Made a sign-in link on the hub's machine
-did-create_token = Made an access
-did-rotate_token = Renewed an access
-did-revoke_token = Revoked an access
-did-create_webhook = Added a system to be told
-did-delete_webhook = Removed a system to be told
-did-verify_audit_log = Had the log checked
-did-restore = Restored a backup
+operation = Operation
+user = User
+no-matches-on-page = No matches so far. Older entries have not been searched yet.
+no-matches = No matching entries.
+operation-invite_network = Invited a network
+operation-enrol = Requested enrolment
+operation-approve_enrolment = Approved an enrolment
+operation-refuse_enrolment = Refused an enrolment
+operation-end_enrolment = Drafted a dismissal
+operation-admit_node = Drafted an admission
+operation-create_task = Drafted a task creation
+operation-draft_task = Drafted a task
+operation-pause_task = Drafted a task pause
+operation-unpause_task = Drafted a task unpause
+operation-cancel_task = Drafted a task cancellation
+operation-draft_action = Drafted a governance action
+operation-submit_action = Submitted a governance action
+operation-sign_action = Signed a governance action
+operation-discard_action = Discarded a governance action
+operation-approve_task = Approved a task
+operation-decline_task = Declined a task
+operation-revoke_task = Revoked a task approval
+operation-rotate_signer = Rotated a signing key
+operation-explain_fault = Explained a fault
+operation-uphold_fault = Upheld a fault
+operation-propose = Submitted a sealed proposal
+operation-open_proposal = Opened a proposal
+operation-commit = Committed a vote
+operation-reveal = Revealed a vote
+operation-attest = Submitted an attestation
+operation-report_absences = Reported absences
+operation-create_grant = Granted access to a round's artifacts
+operation-put_artifact = Uploaded an artifact
+operation-put_task_template = Added a task template
+operation-record_evaluation = Recorded an evaluation
+operation-report_sites = Reported site status
+operation-report_egress = Reported data egress
+operation-publish_policy = Published a policy
+operation-report_withdrawal = Reported a consent withdrawal
+operation-record_remedy = Recorded a remedy for a withdrawal
+operation-sign_in = Signed in with an API token
+operation-show_sign_in = Opened a sign-in link
+operation-sign_in_by_link = Signed in with a link
+operation-sign_in_by_passkey = Signed in with a passkey
+operation-finish_single_sign_on = Signed in with single sign-on
+operation-sign_in_node = Signed in with a node key
+operation-sign_out = Signed out
+operation-add_passkey = Added a passkey
+operation-remove_passkey = Removed a passkey
+operation-create_user = Added a user
+operation-delete_user = Removed a user
+operation-create_user_link = Created a sign-in link for a user
+operation-create_ticket = Created a sign-in link
+operation-dashboard_link = Created a sign-in link on the hub host
+operation-create_token = Created an API token
+operation-rotate_token = Rotated an API token
+operation-revoke_token = Revoked an API token
+operation-create_webhook = Added a webhook
+operation-delete_webhook = Removed a webhook
+operation-verify_audit_log = Started audit log verification
+operation-restore = Restored a backup
 
 ## alerts.html
 
-look = Look at it
-alert-chain-never = It has read nothing yet. Check that its worker runs.
-alert-action = A resolution waits for the council
-alert-action-is = { $detail }. { $n ->
-        [one] One more member has
-       *[other] { $n } more members have
-    } to sign.
-alert-action-else = If they do not, it expires on { $until }.
-alert-action-do = Have it signed
-alert-enrolment = { $subject } asks to join
-alert-enrolment-is = Since { $since }. Its keys have to be compared by telephone; that takes two minutes.
-alert-enrolment-else = If nobody decides, it stays outside.
-alert-enrolment-do = Check and decide
-alert-fine = { $name } is fined for round { $round }
-alert-fine-is = Part of its deposit for { $task } is set aside.
-alert-fine-else = If nobody decides, it loses that on { $until }.
-alert-fine-do = Judge
-alert-withdrawal = Consent was withdrawn at { $name }
-alert-withdrawal-is = The network has used the records for { $task }.
-alert-withdrawal-else = If nobody decides, the models stay as they are, and their papers say so.
-alert-withdrawal-do = Decide
+view = View
+alert-action = A governance action needs signatures
+alert-action-detail = { $detail }. { $n ->
+        [one] 1 more signature is
+       *[other] { $n } more signatures are
+    } required.
+alert-action-consequence = Without them, it expires on { $until }.
+alert-action-button = Collect signatures
+alert-enrolment = { $subject } requests to join
+alert-enrolment-detail = Received on { $since }. Verify its keys by phone, which takes about two minutes.
+alert-enrolment-consequence = The network cannot participate until it is admitted.
+alert-enrolment-button = Review enrolment
+alert-fine = { $name } was fined in round { $round }
+alert-fine-detail = Part of its collateral for { $task } is withheld.
+alert-fine-consequence = Unless the fine is waived, the amount is forfeited on { $until }.
+alert-fine-button = Review fine
+alert-withdrawal = Consent withdrawn at { $name }
+alert-withdrawal-detail = The network used the affected records in { $task }.
+alert-withdrawal-consequence = Until a remedy is recorded, the models are unchanged and their compliance reports show the open withdrawal.
+alert-withdrawal-button = Review withdrawal
 alert-approvals = { $task } needs { $n ->
-        [one] one more network
-       *[other] { $n } more networks
+        [one] 1 more approval
+       *[other] { $n } more approvals
     }
-alert-approvals-is = It was created on { $since }.
-alert-approvals-else = If nobody approves, no round begins.
-alert-approvals-do = See who is missing
+alert-approvals-detail = Created on { $since }.
+alert-approvals-consequence = No round starts until enough networks approve.
+alert-approvals-button = View approvals
 alert-paused = { $task } is paused
-alert-paused-is = The council paused it, several rounds in a row were aborted, or a round was not drawn in time.
-alert-paused-else = If nobody decides, no round begins.
-alert-paused-do = Decide
-alert-approval_requested = Take part in { $task }?
-alert-approval_requested-is = You are asked since { $since }.
-alert-approval_requested-else = If you do not answer, you are not asked to do anything.
-alert-approval_requested-do = Read and decide
-alert-own_fine = You are fined for round { $round }
-alert-own_fine-is = Part of your deposit for { $task } is set aside.
-alert-own_fine-else = Unless the council waives it, you lose that on { $until }.
-alert-own_fine-do = Say what happened
-alert-own_certificate = Renew the certificate of your server
-alert-own_certificate-is = Your hospitals connect with it.
-alert-own_certificate-else = If nobody does, they lose their connection on { $until }.
-alert-own_certificate-do = Show me how
-alert-chain = The hub hears nothing from the shared record
-alert-chain-is = These pages show how things stood on { $since }. Check that the hub's worker runs.
-alert-endpoint = A way to the shared record is disturbed
-alert-endpoint-is = The hub says: { $detail }
-alert-audit = The audit log is not whole
-alert-audit-is = Something is wrong at entry { $n }.
-alert-maintenance = The hub needs care
-alert-maintenance-is = It says: { $detail }
+alert-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
+alert-paused-consequence = No round starts until it is unpaused.
+alert-paused-button = View task
+alert-approval_requested = Approval requested for { $task }
+alert-approval_requested-detail = Requested on { $since }.
+alert-approval_requested-consequence = Your network does not participate unless you approve.
+alert-approval_requested-button = Review task
+alert-own_fine = Your network was fined in round { $round }
+alert-own_fine-detail = Part of your collateral for { $task } is withheld.
+alert-own_fine-consequence = Unless the council waives the fine, the amount is forfeited on { $until }.
+alert-own_fine-button = Explain fault
+alert-own_certificate = Renew your server certificate
+alert-own_certificate-detail = Your hospitals need it to connect.
+alert-own_certificate-consequence = It expires on { $until }, and they will be disconnected.
+alert-own_certificate-button = View instructions
+alert-chain = The hub is not receiving blocks from the chain
+alert-chain-detail = The dashboard shows the state as of { $since }. Check that the hub's worker is running.
+alert-chain-never = No blocks have been indexed yet. Check that the hub's worker is running.
+alert-endpoint = An RPC endpoint is unhealthy
+alert-endpoint-detail = Details: { $detail }
+alert-audit = The audit log failed its integrity check
+alert-audit-detail = The problem is at entry { $n }.
+alert-maintenance = The hub needs maintenance
+alert-maintenance-detail = Details: { $detail }
 alert-late = Round { $round } of { $task } is overdue
-alert-late-is = Its time ended on { $since }, and the hub has not moved it on. Check that its worker runs.
-alert-coordinator = The coordinator of round { $round } of { $task } has stopped
-alert-coordinator-is = The hub starts it again. { $detail }
-alert-webhook = Another system takes no messages
-alert-webhook-is = The last try: { $detail }
-alert-silent = Nothing is heard from { $name }
-alert-silent-is = It was last heard on { $since }.
-alert-site = { $subject } of { $name } needs attention
-alert-site-is = { $detail }, since { $since }.
-alert-certificate = A certificate of { $name } ends
-alert-certificate-is = On { $until } its hospitals lose their connection. Its operator has to renew it.
-problem-not_connected = Not connected
-problem-server_unreachable = The network's server does not answer
-problem-stopped = Stopped by its own switch
-problem-policy_refused = Its own rules refused the work
-problem-model_missing = The base model is missing
-problem-failed = Its last work failed
-problem-certificate_expiring = Its certificate ends soon
+alert-late-detail = The deadline passed on { $since }, but the hub has not advanced the round. Check that its worker is running.
+alert-coordinator = The coordinator for round { $round } of { $task } has stopped
+alert-coordinator-detail = The hub will restart it. { $detail }
+alert-webhook = Webhook deliveries are failing
+alert-webhook-detail = Last attempt: { $detail }
+alert-silent = { $name } has stopped reporting
+alert-silent-detail = Last contact: { $since }.
+alert-site = { $subject } ({ $name }) needs attention
+alert-site-detail = { $detail } (since { $since }).
+alert-certificate = A certificate of { $name } expires soon
+alert-certificate-detail = Its hospitals will be disconnected on { $until } unless its operator renews it.
+site-problem-not_connected = Not connected
+site-problem-server_unreachable = The network's server is unreachable
+site-problem-stopped = Stopped by the hospital
+site-problem-policy_refused = Its policy refused the job
+site-problem-model_missing = The base model is missing
+site-problem-failed = Its last job failed
+site-problem-certificate_expiring = Its certificate expires soon
 
 ## ledger.html
 
-lead-ledger-own = <strong>Your network has { $points } points.</strong>
-lead-ledger = <strong>The most points, { $points }, went to { $name }.</strong>
-lead-ledger-empty = <strong>Nobody has points yet.</strong> They come with the first final round.
-lead-ledger-fines = { $n ->
-        [one] One fine
+summary-ledger-own = <strong>Your network has { $points } points.</strong>
+summary-ledger = <strong>Most points: { $name }, with { $points }.</strong>
+summary-ledger-empty = <strong>No points yet.</strong> Points are awarded when a round becomes final.
+summary-ledger-fines = { $n ->
+        [one] 1 fine
        *[other] { $n } fines
     } can still be waived.
-over-all-tasks = over all tasks
+across-all-tasks = across all tasks
 earned = Earned
 faults = Faults
 newest-first = newest first
 fine-waived = { $amount } waived
-fine-open = { $amount } set aside
-fine-lost = { $amount } lost
-recorded = What the hub put on the shared record
-only-refused = Only what was refused
-about = About
-when = When
+fine-open = { $amount } withheld
+fine-lost = { $amount } forfeited
+transactions = Transactions sent by the hub
+only-refused = Refused only
+subject = Subject
+time = Time
 intent-refused = Refused
-intent-mined = Recorded
+intent-mined = Mined
 transaction = Transaction
 block = Block
-intent-action = A resolution of the council
-intent-anchor = A seal of the audit log
-intent-request_round = A round began
-intent-advance = A round moved on
-intent-book = A round's fines were booked
-intent-claim = A payment for points
-intent-withdraw = A deposit went back
-intent-refund = The rest of a budget went back
-intent-approval = The approval of { $name }
-intent-revocation = { $name } left a task
-intent-rotation = A new key of { $name }
-intent-proposal = The sealed update of { $name }
-intent-opening = The update of { $name }
-intent-commit = The sealed scores of { $name }
-intent-reveal = The scores of { $name }
-intent-attestation = The confirmation of { $name }
+intent-action = Governance action
+intent-anchor = Audit log anchor
+intent-request_round = Round requested
+intent-advance = Round advanced
+intent-book = Fines booked
+intent-claim = Payout
+intent-withdraw = Collateral returned
+intent-refund = Remaining budget refunded
+intent-approval = Approval by { $name }
+intent-revocation = Approval revoked by { $name }
+intent-rotation = Key rotation by { $name }
+intent-proposal = Sealed proposal by { $name }
+intent-opening = Proposal opened by { $name }
+intent-commit = Vote committed by { $name }
+intent-reveal = Vote revealed by { $name }
+intent-attestation = Attestation by { $name }
 
 ## overview.html
 
-lead-decisions = <strong>{ $n ->
-        [one] One thing waits
-       *[other] { $n } things wait
-    } for your decision.</strong>
-lead-decisions-of-others = <strong>{ $n ->
-        [one] One thing waits
-       *[other] { $n } things wait
-    } for a decision.</strong>
-lead-training = { $n ->
-        [one] One hospital network is
+summary-decisions = <strong>{ $n ->
+        [one] 1 item needs
+       *[other] { $n } items need
+    } your decision.</strong>
+summary-decisions-of-others = <strong>{ $n ->
+        [one] 1 decision is
+       *[other] { $n } decisions are
+    } pending.</strong>
+summary-training = { $n ->
+        [one] 1 hospital network is
        *[other] { $n } hospital networks are
-    } teaching a language model together; their records stay at home.
-lead-resting = Here hospital networks teach a language model together; their records stay at home. No round is running now.
-lead-no-task = There is no task yet.
-lead-no-network = No network has joined yet.
-lead-problems = { $n ->
-        [one] One thing is
-       *[other] { $n } things are
-    } degraded.
-lead-calm = Nothing waits for a decision, and nothing is degraded.
-invite = Invite a network
+    } fine-tuning a language model. Patient records stay in the hospitals.
+summary-idle = No round is running.
+summary-no-task = No tasks yet.
+summary-no-network = No network has joined yet.
+summary-problems = { $n ->
+        [one] 1 problem needs
+       *[other] { $n } problems need
+    } attention.
+summary-no-alerts = No pending decisions and no problems.
+invite = Invite network
 new-task = New task
-waits-for-you = Waits for you
-waits = Waits for a decision
-ends-first = the most urgent first
-round-of = Round { $n } of { $all }
-rounds-done = { $n } of { $all ->
+your-decisions = Needs your decision
+pending-decisions = Pending decisions
+most-urgent-first = most urgent first
+round-of = Round { $n } of { $total }
+rounds-done = { $n } of { $total ->
         [one] 1 round
-       *[other] { $all } rounds
-    } done.
-open-newest = Open the newest model
-degraded = Degraded
-recently = Recently
-nothing-yet = Nothing yet.
-event-enrolment-received = { $network } asked to join
+       *[other] { $total } rounds
+    } completed.
+view-latest-model = View latest model
+problems = Problems
+recent-activity = Recent activity
+nothing-yet = None yet.
+event-enrolment-received = { $network } requested to join
 event-node-admitted = { $name } was admitted
 event-node-dismissed = { $name } was dismissed
-event-task-created = A task was created
+event-task-created = Task created
 event-task-approved = { $name } approved
-event-task-declined = { $name } said no
-event-task-revoked = { $name } took its approval back
-event-task-paused = The task was paused
-event-task-unpaused = The task goes on
-event-task-ended = The task is over
-event-round-drawn = Lots were drawn; training began
-event-round-proposed = { $name } has trained
-event-round-committed = { $name } has scored
-event-round-tallied = { $accepted } of { $all } updates were taken in
-event-round-closed-final = Round { $round } made a new model
-event-round-closed-rejected = Round { $round } made no better model
-event-round-closed-aborted = Round { $round } was broken off
-event-round-voided = The points of round { $round } were taken back
-event-fault-recorded = { $name } has a fault
-event-fault-waived = The fine of { $name } was waived
-event-withdrawal-declared = A consent was withdrawn
+event-task-declined = { $name } declined
+event-task-revoked = { $name } revoked its approval
+event-task-paused = Task paused
+event-task-unpaused = Task unpaused
+event-task-ended = Task ended
+event-round-drawn = Roles drawn, training started
+event-round-proposed = { $name } submitted a proposal
+event-round-committed = { $name } committed its vote
+event-round-tallied = { $accepted } of { $total } proposals accepted
+event-round-closed-final = Round { $round } produced a new model
+event-round-closed-rejected = Round { $round } was rejected
+event-round-closed-aborted = Round { $round } was aborted
+event-round-voided = Round { $round } was voided
+event-fault-recorded = Fault recorded for { $name }
+event-fault-waived = Fine for { $name } waived
+event-withdrawal-reported = Consent withdrawal reported
 
-## papers.html
+## compliance.html
 
-privacy-spent = Privacy spent
-as-declared = as the hospitals declare it, for the whole task
-noise = Noise on updates
-declared-by = Declared by
-hospitals-of = { $n } of { $all } hospitals
-epsilon-is = ε bounds what all updates of a hospital together can tell about its records; smaller is safer. Scores and exact figures are not covered by it.
+privacy-spent = Privacy budget spent
+privacy-spent-hint = for the entire task, as reported by the hospitals
+noise = Differential privacy
+reported-by = Reported by
+hospitals-of = { $n } of { $total } hospitals
+epsilon-hint = ε limits how much a hospital's adapter updates, taken together, can reveal about its records. Lower is more private. It does not cover scores or exact metrics.
 remedy-reason = Reason: { $text }
-withdrawals = Withdrawn consent
-withdrawn = On { $time }, records were withdrawn that were used from { $round } on.
-noise-not_reported = Not declared
-noise-no_updates = No update has left
-noise-never = None: there is no bound
-noise-sometimes = On some only: there is no bound
-noise-always = On all: ε at most { $epsilon }, δ { $delta }
-remedy-open = Nothing was done about it yet.
-remedy-needless = No model has learnt from them.
-remedy-published = No shared model has learnt from them, but a published proposal may have.
-remedy-continued = The work goes on in { $task }, from a model that has not learnt from them.
-remedy-retrained = It is trained again without them, in { $task }.
+withdrawals = Consent withdrawals
+withdrawn = On { $time }, consent was withdrawn for records first used in { $round }.
+noise-not_reported = Not reported
+noise-no_updates = No updates sent
+noise-never = Not applied: no guarantee
+noise-sometimes = Applied to some updates only: no guarantee
+noise-always = Applied to all updates: ε ≤ { $epsilon }, δ = { $delta }
+remedy-open = No remedy has been recorded yet.
+remedy-needless = No model was trained on them.
+remedy-published = No shared model was trained on them, but a published proposal may have been.
+remedy-continued = Training continues in { $task }, from a model that was not trained on them.
+remedy-retrained = The model is retrained without them in { $task }.
 remedy-kept = The models were kept.
 
-## problem.html
+## error.html
 
-to-overview = To the overview
-problem-forbidden = This is not allowed
-lead-problem-forbidden = Your role does not include this.
-problem-stale = Please sign in again
-lead-problem-stale = This lets somebody in for a long time. So it needs a sign-in of the last half hour: sign out, and in again.
-problem-missing = There is nothing here
-lead-problem-missing = The hub knows nothing at this address.
-problem-busy = Too many requests
-lead-problem-busy = Wait a moment before you try again.
-problem-away = Not available at the moment
-lead-problem-away = The hub cannot answer now. Whoever runs it finds the reason below.
-problem-other = That did not work
-lead-problem-other = Nothing was changed.
+to-overview = Go to overview
+error-page-forbidden = Access denied
+summary-error-forbidden = Your role does not have permission to do this.
+error-page-stale = Sign in again
+summary-error-stale = This action grants long-term access, so it requires a sign-in within the last 30 minutes. Sign out and sign in again.
+error-page-not-found = Page not found
+summary-error-not-found = The requested page does not exist on this hub.
+error-page-rate-limited = Too many requests
+summary-error-rate-limited = Wait a moment and try again.
+error-page-unavailable = Service unavailable
+summary-error-unavailable = The hub cannot handle this request right now. Pass the details below to its administrator.
+error-page-other = Request failed
+summary-error-other = No changes were made.
 
-## council/hand_in.html
+## council/submit.html
 
-lead-hand-in = Its signatures join those that the hub has. The file holds no secret.
-hand-it-in = Hand it in
-the-file = The file
-its-text = Or its text
+summary-submit-signatures = The file's signatures are added to those already collected. The file contains no secrets.
+submit = Submit
+signed-file = Signed file
+paste-contents = Or paste its contents
 
 ## council/list.html
 
-lead-council-waiting = <strong>{ $n ->
-        [one] One resolution waits
-       *[other] { $n } resolutions wait
-    } for signatures.</strong>
-lead-council-calm = <strong>Nothing waits for the council.</strong>
-council-is = { $n } of its { $all } members must sign. Their keys are never at the hub.
-resolutions = Resolutions
-resolution = Resolution
+summary-council-waiting = <strong>{ $n ->
+        [one] 1 governance action needs
+       *[other] { $n } governance actions need
+    } signatures.</strong>
+summary-council-idle = <strong>No governance actions need signatures.</strong>
+council-threshold = { $n } of { $total } council members must sign each action. The hub never holds their keys.
+governance-actions = Governance actions
+governance-action = Governance action
 signatures = Signatures
-prepared = Prepared
+drafted = Drafted
 
 ## council/action.html
 
-open-task = Open the task
-open-network = Open the network
+view-task = View task
+view-network = View network
 discard = Discard …
-how-members-sign = How a member signs
-own-desk = at their own desk, with their own key
-sign-online = With an access to the hub. The command shows what is signed, and asks first:
-sign-by-file = Or with a file, which may travel by any way:
-save-action = Save the file
-hand-in = Hand in a signed file
+how-to-sign = How to sign
+how-to-sign-hint = each member signs on their own machine, with their own key
+sign-online = Online, with an API token. The command shows the action and asks for confirmation:
+sign-offline = Or offline, with a file that can be sent over any channel:
+download-action = Download action file
+submit-signatures = Submit signatures
 member = Member
 signed = Signed
 not-signed = Not signed
-fingerprint = Fingerprint
-what-is-signed = What is signed
-lead-action-waiting = <strong>{ $n ->
-        [one] One more member has
-       *[other] { $n } more members have
-    } to sign.</strong> Until then nothing happens; on { $until } it expires.
-lead-action-sending = <strong>Enough members have signed.</strong> The hub is putting it on the shared record.
-lead-action-executed = <strong>The council has signed, and it is in force.</strong>
-lead-action-refused = <strong>It was signed, but the shared record refused it</strong> ({ $error }). Nothing has changed.
-lead-action-expired = <strong>It expired on { $until }.</strong> Nothing has changed.
+digest = Digest
+signed-content = Signed content
+summary-action-waiting = <strong>{ $n ->
+        [one] 1 more signature is
+       *[other] { $n } more signatures are
+    } required.</strong> The action has no effect until then, and expires on { $until }.
+summary-action-sending = <strong>Enough members have signed.</strong> The hub is submitting the action to the chain.
+summary-action-executed = <strong>The action was signed and executed on chain.</strong>
+summary-action-refused = <strong>The action was signed, but the chain refused it</strong> ({ $error }). No changes were made.
+summary-action-expired = <strong>The action expired on { $until }.</strong> No changes were made.
 
-## council/parts.html
+## council/macros.html
 
-member-in = Add
-member-out = Remove
+member-add = Add
+member-remove = Remove
 action-admit = Admit { $name }
 action-dismiss = Dismiss { $name }
-action-name_helper = Let the account { $name } begin rounds
-action-create_task = Create the task { $task }
+action-name_helper = Allow account { $name } to start rounds
+action-create_task = Create task { $task }
 action-pause = Pause { $task }
-action-unpause = Let { $task } go on
-action-cancel = End { $task } early
-action-void_round = Take back the points of { $task }, round { $round }
-action-waive = Waive the fine of { $name } for { $task }, round { $round }
-action-set_member = { $change }: the council's member { $name }; then { $n } must sign
-action-kind-admit = It admits a network
-action-kind-dismiss = It dismisses a network
-action-kind-name_helper = It says which account begins rounds
-action-kind-create_task = It creates a task
-action-kind-pause = It pauses a task
-action-kind-unpause = It lets a task go on
-action-kind-cancel = It ends a task early
-action-kind-void_round = It takes a round's points back
-action-kind-waive = It waives a fine
-action-kind-set_member = It changes the council
-action-status-waiting = Waits for signatures
-action-status-sending = On its way
-action-status-executed = In force
-action-status-refused = Failed
+action-unpause = Unpause { $task }
+action-cancel = Cancel { $task }
+action-void_round = Void round { $round } of { $task }
+action-waive = Waive the fine for { $name } in { $task }, round { $round }
+action-set_member = { $change } council member { $name } and set the threshold to { $n }
+action-kind-admit = Admits a network
+action-kind-dismiss = Dismisses a network
+action-kind-name_helper = Sets the account that starts rounds
+action-kind-create_task = Creates a task
+action-kind-pause = Pauses a task
+action-kind-unpause = Unpauses a task
+action-kind-cancel = Cancels a task
+action-kind-void_round = Voids a round's points
+action-kind-waive = Waives a fine
+action-kind-set_member = Changes the council's members
+action-status-waiting = Awaiting signatures
+action-status-sending = Sending
+action-status-executed = Executed
+action-status-refused = Refused
 action-status-expired = Expired
 
 ## models/card.html
 
-lead-model-right = <strong>It gets { $right } of { $n } test records right.</strong>
-lead-model-loss = <strong>Its error on { $n } test records is { $loss }; less is better.</strong>
-lead-model-unmeasured = <strong>It has not been measured on test records.</strong>
-lead-model-withdrawn = It follows from records whose consent was withdrawn.
-not-for-care = It is for research, not for care.
-compare-before = Compare with the one before
-compare-start = Compare with the starting model
+summary-model-accuracy = <strong>Accuracy: { $accuracy } on { $n } test records.</strong>
+summary-model-loss = <strong>Loss: { $loss } on { $n } test records (lower is better).</strong>
+summary-model-not-evaluated = <strong>This model has not been evaluated.</strong>
+summary-model-withdrawn = It derives from records for which consent was withdrawn.
+research-only = For research only, not for clinical use.
+compare-with-parent = Compare with parent
+compare-with-initial = Compare with initial adapter
 model-card = Model card
-what-it-does = What it does
-made-of = Made of
-made-of-is = { $base } and an add-on of { $size } ({ $method })
-right-between = { $right }; with 95 % certainty between { $low } and { $high }
+purpose = Purpose
+components = Components
+components-value = { $base } with a { $size } adapter ({ $method })
+accuracy-with-interval = { $accuracy } (95 % confidence interval: { $low } to { $high })
 rounds-of-task = { $n ->
         [one] 1 final round
        *[other] { $n } final rounds
-    } of { $task }; the last ended on { $time }
-combined-by = Combined by
-known-limits = Known limits
-who-added = What each network added
-who-added-hint = in the rounds that made it; hospitals and records by each network's own word
-gain-sum = Gain, in all
-by-stratum = Results by group of records
-take-home = Take it home
-download-adapter = The add-on, { $size }
-download-spec = The task's document
-how-to-use = With both files, this asks the model. <code>collegium local export</code> writes it for other programs.
-same-copy = Your copy is the same if <code>sha256sum</code> shows:
-digest-of-base = Fingerprint of the base model
-lineage = Where it comes from
-limit-reports_unchecked = What a network says of its data is its own word.
-limit-evaluated_by_admin = Results were measured by the consortium's administrator.
-limit-no_clinical_validation = No result says how it does in the care of patients.
-limit-reports_missing = Some networks' reports cannot be read.
-limit-not_evaluated = It was not measured.
-limit-no_results_by_stratum = It was not measured for each group of records.
+    } of { $task }, last on { $time }
+aggregation-rule = Aggregation rule
+limitations = Limitations
+contributions = Contributions by network
+contributions-hint = in this model's rounds; hospital and record counts are self-reported
+total-effect = Total effect (nats)
+by-stratum = Results by stratum
+download = Download
+download-adapter = Adapter ({ $size })
+download-spec = Task spec
+how-to-use = Download both files and run this command to chat with the model. Use <code>collegium local export</code> to export it for other tools.
+checksum-hint = To verify the adapter, check that <code>sha256sum</code> prints:
+base-model-digest = Base model digest
+lineage = Lineage
+limitation-reports_unchecked = What networks report about their data is not verified.
+limitation-evaluated_by_admin = The evaluation was run by the consortium's administrator.
+limitation-no_clinical_validation = The model has not been clinically validated.
+limitation-reports_missing = Some networks' training reports cannot be read.
+limitation-not_evaluated = The model has not been evaluated.
+limitation-no_results_by_stratum = There are no results by stratum.
 
 ## models/compare.html
 
-starting-model = Starting model
-against = { $b } against { $a }
-lead-compare-choose = Tick two models in the list, or one to compare it with the model that its task started from.
-lead-compare-differs = <strong>{ $name } is better, by { $points } percentage points; that is more than chance.</strong>
-lead-compare-alike = <strong>Neither is clearly better.</strong> They differ by { $points } percentage points, and that may be chance.
-only-differences = Only what differs
-error = Error
+initial-adapter = Initial adapter
+versus = { $b } vs. { $a }
+summary-compare-choose = Select two models in the list, or select one to compare it with its task's initial adapter.
+summary-compare-differs = <strong>{ $name } is more accurate by { $points } percentage points.</strong> The difference is statistically significant.
+summary-compare-alike = <strong>No significant difference.</strong> Their accuracy differs by { $points } percentage points.
+summary-compare-same_test_set = <strong>The newer model's loss differs by { $change } (lower is better).</strong> The hub cannot test this difference for significance.
+summary-compare-different_test_sets = <strong>The models were evaluated on different test sets,</strong> so their results are not comparable.
+summary-compare-not_evaluated = <strong>At least one of the models has not been evaluated.</strong>
+differences = Differences
+property = Property
+loss = Loss
 test-records = Test records
-better-where = Better where, worse where
-changed-most = what changed most, first
-stratum = Group of records
+accuracy-by-stratum = Accuracy by stratum
+largest-change-first = largest change first
+stratum = Stratum
 change = Change
 better = Better
 worse = Worse
-may-be-chance = may be chance
-the-same = the same
-lead-compare-same_test_set = <strong>The newer one's error differs by { $change }; less is better.</strong> Whether that is more than chance, the hub cannot tell.
-lead-compare-different_test_sets = <strong>They were measured on different records,</strong> so their results cannot be compared.
-lead-compare-not_evaluated = <strong>At least one of them has not been measured.</strong>
+not-significant = not significant
+unchanged = unchanged
 
 ## models/list.html
 
-right-for = { $right } right for { $task }
-lead-models-measured = <strong>The newest that were measured: { $list }.</strong>
-lead-models = Every final round leaves a model that you can take home.
-lead-models-none = There is no model yet. The first final round makes one.
-show = Show
+accuracy-for-task = { $accuracy } for { $task }
+summary-models-evaluated = <strong>Latest accuracy: { $list }.</strong>
+summary-models = Every final round produces a model that you can download.
+summary-models-none = No models yet. The first final round produces one.
+filter = Filter
 all-models = All models
-compare-two = Compare what is ticked
+compare-selected = Compare selected
 model = Model
-certain = 95 % certain between
+confidence-interval = 95 % confidence interval
+range = { $low } – { $high }
 trained-by = Trained by
 finished = Finished
 compare = Compare
-newest = newest
-error-is = error { $loss }
+latest = Latest
+loss-value = loss { $loss }
 
 ## networks/enrolment.html
 
-check-keys = Check its keys
-call-it = <strong>Call the network.</strong> Take the number from your contract, not from an e-mail about this request.
-hear-it = <strong>Have its operator read out the check number.</strong> <code>collegium node init</code> has printed it there: six groups of five digits. Type what you hear.
+verify-keys = Verify the network's keys
+verify-keys-call = <strong>Call the network.</strong> Use the phone number in your contract, not one from an email about this request.
+verify-keys-enter = <strong>Ask its operator to read out the check number.</strong> <code>collegium node init</code> printed it as six groups of five digits. Enter them below.
 group-n = Group { $n }
-compare-and-admit = Compare, and prepare the admission
+verify-and-admit = Verify and draft admission
 refuse = Refuse …
-who-asks = Who asks
-asked-on = Asked
-link-key = Key of its link to the hub
-server-certificate = Certificate of its server
-lead-enrolment-pending = <strong>Call the network before it is admitted.</strong> Whoever got hold of the invitation could have sent keys of their own; the call finds that out.
-lead-enrolment-approved = <strong>It was approved.</strong> It is a member once the council has signed.
-lead-enrolment-refused = <strong>It was refused:</strong> { $reason }
-lead-enrolment-ended = <strong>This membership was ended.</strong>
+applicant = Applicant
+received = Received
+flower-key = Flower public key
+server-certificate = Server certificate
+summary-enrolment-pending = <strong>Call the network before admitting it.</strong> Anyone who intercepted the invite could have submitted their own keys; the call detects this.
+summary-enrolment-approved = <strong>The enrolment was approved.</strong> The network becomes a member once the council has signed.
+summary-enrolment-refused = <strong>The enrolment was refused:</strong> { $reason }
+summary-enrolment-ended = <strong>This membership has ended.</strong>
 
-## networks/invitation.html
+## networks/invite_created.html
 
-invitation-for = The invitation for { $name }
-lead-invitation = <strong>Save it now: it is shown only once.</strong> Pass it on in a way that nobody else reads. It is good until { $until }.
-save-invitation = Save the invitation
-invitation-next = The network runs this on its machine. Then it appears on your overview.
+invite-for = Invite for { $name }
+summary-invite-created = <strong>Download the invite now. It is shown only once.</strong> Send it over a confidential channel. It expires on { $until }.
+download-invite = Download invite
+invite-next-step = The network's operator runs this command. The enrolment then appears on your overview.
 
 ## networks/invite.html
 
-lead-invite = You get one file to hand over. It lets one network ask; you and the council still decide.
-no-other = no other network
-make-invitation = Make the invitation
-its-name = Its name
-plain-name = Letters from A to Z, digits, spaces, dots and dashes.
-roof-hint = Networks under one roof share one seat, and their points. The network that owns the group must first consent, with collegium node group consent.
+summary-invite = An invite is a file that lets one network request enrolment. You and the council still decide whether to admit it.
+new-group = None (new group)
+create-invite = Create invite
+network-name = Network name
+allowed-characters = Letters A–Z, digits, spaces, dots and hyphens.
+group-hint = Networks in a group share one seat and their points. The group's owner must first consent with <code>collegium node group consent</code>.
 
 ## networks/list.html
 
-lead-networks = <strong>{ $n ->
-        [one] One network is a member
-       *[other] { $n } networks are members
+summary-networks = <strong>The consortium has { $n ->
+        [one] 1 member network
+       *[other] { $n } member networks
     }.</strong>
-lead-networks-none = <strong>No network is a member yet.</strong>
-lead-networks-ailing = { $n ->
-        [one] One needs
+summary-networks-none = <strong>No member networks yet.</strong>
+summary-networks-unhealthy = { $n ->
+        [one] 1 needs
        *[other] { $n } need
     } attention.
-lead-networks-asking = { $n ->
-        [one] One asks
-       *[other] { $n } ask
-    } to join.
-asks-to-join = Asks to join
+summary-networks-pending = { $n ->
+        [one] 1 enrolment is
+       *[other] { $n } enrolments are
+    } pending.
+pending-enrolments = Pending enrolments
 members = Members
-certificate-ends = Certificate ends
-ready-of = { $n } of { $all } ready
+certificate-expires = Certificate expires
+ready-of = { $n } of { $total } ready
 
 ## networks/network.html
 
-lead-network-dismissed = <strong>It was dismissed.</strong> It keeps its points.
-lead-network-member = It is a member since { $time }. Other networks do not see its hospitals.
-lead-network-unheard = <strong>It has said nothing about its hospitals yet.</strong> Its software does so when it runs, unless that is turned off.
-lead-network-ready = <strong>{ $n ->
+summary-network-dismissed = <strong>This network was dismissed.</strong> It keeps its points.
+summary-network-member = Member since { $time }. Its hospitals are not visible to other networks.
+summary-network-no-status = <strong>No site status has been reported yet.</strong> A running node reports it automatically, unless reporting is disabled.
+summary-network-ready = <strong>{ $n ->
         [one] Its hospital is
-       *[other] Its { $n } hospitals are
+       *[other] All { $n } hospitals are
     } ready.</strong>
-declare-withdrawal = Report a withdrawn consent
-dismiss = Dismiss …
-declared-at = as the network declared them, { $time }
-unavailable = Cannot work
-left-the-house = What left the house
-from-own-logs = from the hospitals' own logs
-hospital = Hospital
-with-noise = { $n } with noise
-last-on = last on { $time }
-no-bound = no bound
-budget-of-year = { $used } of { $most } in a year
-no-summary = No hospital has shared a summary yet. Each keeps the full log at home; <code>share_egress_summary</code> in its rules shares a summary.
-last-rounds = Its last rounds
-tasks-and-points = Tasks and points
-in-all = { $points } in all
-keys = Keys and certificates
-admitted = Admitted
-under-one-roof = Under one roof with
-how-to-renew = Run this on the network's machine, and start its software again:
-account = Account
-signing-key = Signing key
-group = Group
-lead-network-silent = <strong>Nothing was heard from it since { $time }.</strong> What stands below is from then.
-lead-network-site = <strong>{ $n } of its { $all } hospitals { $n ->
+summary-network-silent = <strong>No contact since { $time }.</strong> The status below dates from then.
+summary-network-site = <strong>{ $n } of { $total } hospitals { $n ->
         [one] needs
        *[other] need
     } attention.</strong>
-lead-network-certificate = <strong>A certificate ends on { $time }.</strong> Then its hospitals lose their connection.
-cure-not_connected = At the hospital, <code>collegium hospital doctor</code> says why.
-cure-server_unreachable = On the network's machine, <code>collegium node doctor</code> says why.
-cure-stopped = Only the hospital can start again.
-cure-policy_refused = On the network's machine, <code>collegium node status</code> names the rule.
-cure-model_missing = At the hospital, <code>collegium hospital fetch-model</code> gets it.
-cure-failed = At the hospital, <code>collegium hospital doctor</code> tries the work in small.
-cure-certificate_expiring = At the hospital, <code>collegium hospital renew</code> asks for a new one.
+summary-network-certificate = <strong>A certificate expires on { $time }.</strong> The hospitals will then be disconnected.
+report-withdrawal = Report consent withdrawal
+dismiss = Dismiss …
+reported-at = reported by the network on { $time }
+unavailable = Unavailable
+data-egress = Data egress
+data-egress-hint = from the hospitals' egress logs
+data-sent = Data sent
+hospital = Hospital
+with-noise = { $n } with noise
+last-on = last on { $time }
+no-guarantee = no guarantee
+annual-budget = { $used } of { $max } per year
+no-egress-summary = No hospital has shared an egress summary yet. Each keeps its full log locally, and can share a summary by setting <code>share_egress_summary</code> in its policy.
+recent-rounds = Recent rounds
+tasks-and-points = Tasks and points
+total-points = { $points } in total
+keys = Keys and certificates
+admitted = Admitted
+same-group-as = Same group as
+how-to-renew = Run this command on the network's server, then restart the node:
+node-address = Node address
+signing-key = Signing key
+group = Group
+site-fix-not_connected = Run <code>collegium hospital doctor</code> at the hospital to find the cause.
+site-fix-server_unreachable = Run <code>collegium node doctor</code> on the network's server to find the cause.
+site-fix-stopped = Only the hospital can resume.
+site-fix-policy_refused = Run <code>collegium node status</code> on the network's server to see which rule applied.
+site-fix-model_missing = Run <code>collegium hospital fetch-model</code> at the hospital to download it.
+site-fix-failed = Run <code>collegium hospital doctor</code> at the hospital for a small test run.
+site-fix-certificate_expiring = Run <code>collegium hospital renew</code> at the hospital to request a new one.
 egress-update = { $n ->
-        [one] 1 model update
-       *[other] { $n } model updates
+        [one] 1 adapter update
+       *[other] { $n } adapter updates
     }
 egress-metrics = { $n ->
         [one] 1 set
        *[other] { $n } sets
-    } of figures
+    } of metrics
 egress-scores = { $n ->
         [one] 1 set
        *[other] { $n } sets
@@ -688,577 +691,585 @@ egress-refusal = { $n ->
        *[other] { $n } refusals
     }
 egress-failure = { $n ->
-        [one] 1 notice
-       *[other] { $n } notices
-    } of a failure
+        [one] 1 failure report
+       *[other] { $n } failure reports
+    }
 
-## networks/parts.html
+## networks/macros.html
 
 health-dismissed = Dismissed
 ready = Ready
 health-member = Member
-health-silent = Not heard
+health-silent = No contact
 health-site = { $n ->
         [one] 1 hospital needs
        *[other] { $n } hospitals need
     } attention
-health-certificate = Certificate ends soon
+health-certificate = Certificate expires soon
 
-## networks/remedy.html
+## withdrawals/remedy.html
 
-lead-remedy = No model is erased by this. A task that is still running goes on until the council ends it.
-record-it = Record it
-what-was-done = What was done
-next-task = The new task
-next-task-hint = None, if the models are kept.
-done-continued = Continued from the last model before
-done-retrained = Trained again without the records
-done-kept = The models are kept, for the reason below
+summary-remedy = Recording a remedy does not delete any model. A running task continues until the council cancels it.
+save = Save
+remedy = Remedy
+next-task = Follow-up task
+next-task-hint = Select “None” if the models are kept.
+remedy-option-continued = Continued from the last unaffected model
+remedy-option-retrained = Retrained without the records
+remedy-option-kept = Models kept, for the reason below
 
-## networks/withdraw.html
+## withdrawals/new.html
 
-lead-withdraw = The hospital knows which rounds the records went into. The hub then finds the models that follow from them. It learns nothing about the user.
-report-it = Report it
-withdraw-first = First, at the hospital. This keeps the records out of all further work, and prints the figures for this form:
+summary-report-withdrawal = The hospital determines which rounds used the records, and the hub identifies the affected models. The hub learns nothing about the patient.
+submit-report = Submit report
+withdraw-first = First run this command at the hospital. It excludes the records from all further use and prints the values for this form:
 first-round = First round
 
-## networks/withdrawal.html
+## withdrawals/withdrawal.html
 
-lead-withdrawal = <strong>{ $n ->
-        [one] One model follows
-       *[other] { $n } models follow
-    } from the withdrawn records.</strong>
-lead-withdrawal-none = <strong>No update that was trained on the withdrawn records was accepted.</strong>
+summary-withdrawal = <strong>{ $n ->
+        [one] 1 model is
+       *[other] { $n } models are
+    } affected by the withdrawn records.</strong>
+summary-withdrawal-none = <strong>No proposal that was trained on the withdrawn records was accepted.</strong>
 published-proposals = Published proposals
-published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Accepted or not, every member can still download them, and any aggregate that was computed from them.
-what-follows = What follows from them
-last-before = Last model before
-only-the-first = None: only what the task began with.
-continue-is = Go on from the last model that has not learnt from them.
-draft-continued = Draft the sequel
-retrain-is = Train again from the beginning. The hospital leaves the records out.
-draft-again = Draft it anew
-record-is = Then say what was done. The papers of these models will say so.
-say-what-was-done = Say what was done
+published-proposals-stay = The network's proposals in these rounds may have been trained on the records. Whether or not they were accepted, every member can still download them and any aggregate computed from them.
+impact = Impact
+last-unaffected-model = Last unaffected model
+only-initial-adapter = Only the task's initial adapter
+continue-hint = Continue from the last model that was not trained on the records.
+draft-follow-up = Draft follow-up task
+retrain-hint = Retrain from the start. The hospital excludes the records.
+draft-retraining = Draft retraining task
+record-remedy-hint = Then record the remedy. It appears in the compliance reports of these models.
+record-remedy = Record remedy
 
-## settings/access.html
+## settings/tokens.html
 
-lead-access-ending = <strong>Within 30 days, the access of { $names } ends.</strong>
-lead-access = <strong>None of these ends within 30 days.</strong> Programs and commands show an access instead of signing in.
-new-access = New access
-made-by = Made by
-ends = Ends
-narrowed = only { $n ->
+summary-tokens-expiring = <strong>Expiring within 30 days: { $names }.</strong>
+summary-tokens = <strong>None of these API tokens expires within 30 days.</strong> Applications and the command line use them to authenticate.
+new-token = New API token
+created-by = Created by
+expires = Expires
+row-actions = Actions
+limited-operations = limited to { $n ->
         [one] 1 operation
        *[other] { $n } operations
     }
-renew = Renew …
+rotate = Rotate …
 revoke = Revoke …
 
 ## settings/account.html
 
 passkeys = Passkeys
-passkey-name = A name for it, such as “Laptop”
-make-passkey = Make a passkey
-sign-in-first = To add a passkey, sign out and in again first.
-lead-account-token = You came with a program's access. For a passkey, an administrator adds you under your own name.
-lead-account-provider = You sign in with your organisation. It says which role you have.
-lead-account-impossible = Browsers make passkeys only for a hub with a name and https. Here you sign in by a link.
-lead-account-passkeys = <strong>You sign in with { $n ->
-        [one] a passkey
-       *[other] one of { $n } passkeys
-    }.</strong> A second one, on another device, helps when one is lost.
-lead-account-none = <strong>Make a passkey now.</strong> Without one you need a new link next time.
+passkey-name = Passkey name, such as “Laptop”
+add-passkey = Add passkey
+sign-in-first = To add a passkey, sign out and sign in again first.
+summary-account-token = You are signed in with an API token. To use a passkey, ask an administrator to add you as a user.
+summary-account-provider = You use single sign-on. Your identity provider determines your role.
+summary-account-impossible = Passkeys require a hub with a domain name and HTTPS. On this hub, use sign-in links.
+summary-account-passkeys = <strong>You have { $n ->
+        [one] 1 passkey
+       *[other] { $n } passkeys
+    }.</strong> Keep a second one on another device in case one is lost.
+summary-account-none = <strong>Add a passkey now.</strong> Without one, you need a new link each time you sign in.
 
-## settings/frame.html
+## settings/layout.html
 
-tab-users = People
-tab-access = Access for programs
-tab-messages = Messages to other systems
+tab-users = Users
+tab-tokens = API tokens
+tab-webhooks = Webhooks
 
-## settings/messages.html
+## settings/webhooks.html
 
-lead-messages-failing = <strong>{ $n ->
-        [one] One system does
-       *[other] { $n } systems do
-    } not take its messages.</strong>
-lead-messages = <strong>{ $n ->
-        [one] One system is
-       *[other] { $n } systems are
-    } told of what happens.</strong>
-lead-messages-none = No other system is told of what happens here.
-new-message = Tell another system
-of-everything = Everything
-delivered = Delivered on { $time }
-try = Try it …
+summary-webhooks-failing = <strong>{ $n ->
+        [one] 1 webhook is
+       *[other] { $n } webhooks are
+    } failing.</strong>
+summary-webhooks = <strong>{ $n ->
+        [one] 1 webhook is
+       *[other] { $n } webhooks are
+    } configured.</strong>
+summary-webhooks-none = No webhooks yet. Webhooks notify other systems of events on this hub.
+new-webhook = New webhook
+all-events = All events
+delivered = Last delivered on { $time }
+test-webhook = Test …
 
-## settings/new_access.html
+## settings/new_token.html
 
-lead-new-access = You get a secret for one program. A member of the council needs an auditor's.
-make-it = Make it
-lasts = For
+summary-new-token = Create one API token per application. Council members need a token with the auditor role.
+create-token = Create token
+valid-for = Valid for
 
-## settings/new_message.html
+## settings/new_webhook.html
 
-lead-new-message = The hub sends a signed message to this address whenever something happens.
-address = Address
-of-what = Of what
-of-decisions = What needs a decision
-of-rounds = Rounds that end
+summary-new-webhook = The hub sends a signed request to this URL for each selected event.
+url = URL
+events = Events
+decision-events = Events that need a decision
+round-events = Closed rounds
 
 ## settings/new_user.html
 
-lead-new-user = You get a link by which they make a passkey. Who comes by your organisation's sign-in service need not be added.
+summary-new-user = You get a link that the user opens to register a passkey. Users who sign in with single sign-on do not need to be added.
 add = Add
-user-name = In Latin letters, as it shall stand in the audit log.
+user-name-hint = Use Latin letters. This name appears in the audit log.
 
-## settings/parts.html
+## settings/macros.html
 
 operator-of = Operator of { $name }
-may-auditor = Auditor: reads everything
-may-admin = Administrator: decides for the consortium
+role-option-auditor = Auditor: can read everything
+role-option-admin = Administrator: manages the consortium
 
 ## settings/users.html
 
-lead-users = <strong>The hub knows { $n ->
-        [one] one user
+summary-users = <strong>{ $n ->
+        [one] 1 user
        *[other] { $n } users
-    } by name; { $admins } may decide for the consortium.</strong>
-lead-users-none = <strong>The hub knows nobody by name yet.</strong> Add users, so that the audit log says who did what.
-add-somebody = Add somebody
-signs-in-with = Signs in with
-last-here = Last used
-the-organisation = The organisation's service
+    }, including { $admins ->
+        [one] 1 administrator
+       *[other] { $admins } administrators
+    }.</strong>
+summary-users-none = <strong>No users yet.</strong> Add users so that the audit log can attribute actions to individuals.
+add-user = Add user
+sign-in-method = Sign-in method
+last-seen = Last seen
+single-sign-on = Single sign-on
 passkey-named = Passkey “{ $name }”
 no-passkey = No passkey yet
-new-link = New link
+new-link = New sign-in link
 remove = Remove …
-further = Further ones
-groups = Groups of your sign-in service
-first-fits = the first that fits gives the role
+show-more = Show more
+provider-groups = Identity provider groups
+provider-groups-hint = the first matching group determines the role
 
 ## settings/secret.html
 
-lead-secret-link = <strong>This link signs in once, within 15 minutes.</strong> Pass it on in a way that nobody else reads.
-lead-secret-token = <strong>Copy the secret now: it is shown only once.</strong>
-lead-secret-webhook = <strong>Copy the secret now: it is shown only once.</strong> With it, the other system checks that a message is the hub's.
+summary-secret-link = <strong>This link works once and expires in 15 minutes.</strong> Send it over a confidential channel.
+summary-secret-token = <strong>Copy the API token now. It is shown only once.</strong>
+summary-secret-webhook = <strong>Copy the signing secret now. It is shown only once.</strong> The receiver uses it to verify that deliveries come from the hub.
 
 ## sign_in/confirm.html
 
-lead-confirm-link = This link signs you in once. Continue only if you expected it.
+summary-sign-in-link = This is a one-time sign-in link. Continue only if you expected it.
 link-account = Account
-link-replaces-session = If you are already signed in with this browser, this account replaces that one.
+link-replaces-session = If you are already signed in with this browser, this account replaces the current one.
 
-## sign_in/kept_form.html
+## sign_in/resubmit.html
 
-session-ended = Your session has ended
-lead-kept-form = <strong>What you typed is not lost.</strong> Sign in, come back to this tab, and send it again.
-send-again = Send it again
+session-expired = Your session has expired
+summary-resubmit = <strong>Your input has been kept.</strong> Sign in, return to this tab and resubmit the form.
+resubmit = Resubmit
 
 ## sign_in/login.html
 
 sign-in = Sign in
-lead-sign-in = Hospital networks train a language model together here. Their records stay at home.
-by-provider = Sign in with your organisation
-passkey-failed = The browser gave no passkey. Try again.
-by-passkey = Sign in with a passkey
-other-ways = Other ways in
-by-link = An administrator can make you a sign-in link. So can this command on the hub's machine:
-by-token = The secret of an access (API token)
+summary-sign-in = Federated fine-tuning for hospital networks. Patient records stay in the hospitals.
+sign-in-sso = Sign in with SSO
+passkey-failed = The browser did not provide a passkey. Try again.
+sign-in-passkey = Sign in with a passkey
+other-sign-in-options = Other sign-in options
+sign-in-link-hint = Ask an administrator for a sign-in link, or run this command on the hub host:
+api-token = API token
 
-## sign_in/onward.html
+## sign_in/redirect.html
 
-go-on = Go on
-lead-signed-in = You are signed in.
-lead-to-provider = Going to your organisation's sign-in service.
+continue = Continue
+summary-signed-in = You are signed in.
+summary-to-provider = Redirecting to your identity provider.
 
 ## tasks/approval.html
 
-means-for-you = What it means for you
-your-work = Your work
-your-work-is = Up to { $rounds ->
+your-commitment = What participation involves
+workload = Workload
+workload-value = Up to { $rounds ->
         [one] 1 round
        *[other] { $rounds } rounds
-    }, when you are drawn: at most { $training } to train and { $scoring } to score.
-your-records = Your records
-your-records-are = In a round, each hospital's model reads up to { $n } of its records. Records that are held back serve to score others.
-leaves-the-house = What leaves
-leaves-is = In a round, one update of { $size } for your whole network, figures about its training, and scores. An update can tell something about the records; each hospital's own rules say whether noise is added.
-others = Others
-others-approved = { $n ->
-        [one] 1 network takes
-       *[other] { $n } networks take
-    } part so far.
-decide = Decide
-how-to-leave = To leave the task, run this on your network's machine:
-how-to-approve = Your network signs with its own key, which never leaves your machine. Run this there. It asks your hospitals, shows the terms, and signs. Each hospital must approve the task too, with collegium hospital approve. This page notices when it is done.
-not-for-you = Not for you? Say why.
-decline-hint = The consortium's users read this; other networks do not.
-decline = Say no
-lead-approval-asked = <strong>Your hospitals would train a model on their records, and score the others' work.</strong> No record leaves them.
-lead-approval-approved = <strong>You take part.</strong> Your signature is there.
-lead-approval-declined = <strong>You have said no.</strong> You can still approve it later.
-lead-approval-over = <strong>This task is over.</strong> There is nothing to decide.
+    }. When drawn, you have up to { $training } to train and { $scoring } to score.
+data-used = Data used
+data-used-value = Each hospital trains on up to { $n } of its records per round. Held-out records are used to score other networks' proposals.
+data-egress-value = Per round: one { $size } adapter for your entire network, training metrics and scores. An adapter can reveal information about the records; each hospital's policy determines whether noise is added.
+approved-so-far = { $n ->
+        [one] 1 network has
+       *[other] { $n } networks have
+    } approved so far.
+decision = Decision
+how-to-revoke = To revoke your approval, run this command on your network's server:
+how-to-approve = To approve, run this command on your network's server. It checks with your hospitals, shows the terms and signs with your network's key, which never leaves the server. Each hospital must also approve the task with <code>collegium hospital approve</code>. This page updates automatically.
+decline-reason = Reason for declining
+decline-hint = Visible to the consortium's administrators and auditors, but not to other networks.
+decline = Decline
+summary-approval-requested = <strong>Your hospitals would train an adapter on their records and score other networks' proposals.</strong> No records leave the hospitals.
+summary-approval-approved = <strong>Your network has approved this task.</strong>
+summary-approval-declined = <strong>You have declined this task.</strong> You can still approve it later.
+summary-approval-over = <strong>This task has ended.</strong> No action is needed.
 
 ## tasks/fault.html
 
-good-reason = Did it have a good reason?
-what-happened = What the hub saw
-what-it-says = What it says
-before = Before
-faults-before = { $n ->
-        [one] One earlier fault
+fault-details = Fault details
+observed = Observed by the hub
+explanation = Network's explanation
+history = History
+earlier-faults = { $n ->
+        [one] 1 earlier fault
        *[other] { $n } earlier faults
     }.
-first-fault = It is its first fault.
-ruling = Judged
-ruling-by = It stands, says { $who }: { $text }
-waive = Waive the fine …
-uphold = Let it stand …
-lead-fault-free = <strong>It costs nothing:</strong> this task has no money in it. The fault stays on record.
-lead-fault-unbooked = <strong>Its fine is not booked yet.</strong> After that, the council can waive it.
-lead-fault-open = <strong>{ $amount } of its deposit are set aside.</strong> Unless the council waives that, it loses them on { $until }.
-lead-fault-waived = <strong>The council has waived the fine of { $amount }.</strong>
-lead-fault-lost = <strong>It has lost { $amount } of its deposit.</strong> The time to waive that ended on { $until }.
+no-earlier-faults = No earlier faults.
+ruling = Ruling
+ruling-by = Upheld by { $who }: { $text }
+waive = Waive fine …
+uphold = Uphold fault …
+summary-fault-no-fine = <strong>No fine applies,</strong> because this task has no collateral. The fault remains on record.
+summary-fault-unbooked = <strong>The fine has not been booked yet.</strong> Once it is, the council can waive it.
+summary-fault-open = <strong>{ $amount } of the network's collateral is withheld.</strong> Unless the council waives the fine, it is forfeited on { $until }.
+summary-fault-waived = <strong>The council waived the fine of { $amount }.</strong>
+summary-fault-lost = <strong>The network forfeited { $amount } of its collateral.</strong> The appeal period ended on { $until }.
 
 ## tasks/list.html
 
-lead-tasks-none = There is no task yet. A task says what the networks teach a model, and on which terms.
-lead-tasks-running = <strong>{ $n ->
-        [one] One task is
+summary-tasks-none = No tasks yet. A task defines what the networks train, and on what terms.
+summary-tasks-running = <strong>{ $n ->
+        [one] 1 task is
        *[other] { $n } tasks are
     } running.</strong>
-lead-tasks-waiting = { $n ->
-        [one] One waits
-       *[other] { $n } wait
-    } for approvals or for the council.
-lead-tasks-over = { $n ->
-        [one] One is
-       *[other] { $n } are
-    } over.
-state = State
+summary-tasks-waiting = { $n ->
+        [one] 1 task is
+       *[other] { $n } tasks are
+    } paused or awaiting approvals.
+summary-tasks-over = { $n ->
+        [one] 1 task has
+       *[other] { $n } tasks have
+    } ended.
+status = Status
 all = All
 task = Task
-rounds-column = Rounds done
-right-answers = Right answers
+rounds-completed = Rounds completed
+accuracy = Accuracy
 approvals = Approvals
-n-of = { $n } of { $all }
-needed = { $n } needed
+n-of = { $n } of { $total }
+n-required = { $n } required
 
 ## tasks/new.html
 
-lead-draft = Six short steps. Nothing begins before the council has signed and the networks have approved.
-lead-draft-no-model = <strong>The hub knows no base model yet.</strong> Somebody who has one offers it with this command, once.
-step-model-is = They teach a small add-on to a finished language model. The model itself stays as it is.
-starts-from = This task goes on from an earlier model.
-name-hint = Small letters, digits and dashes. Everybody sees it.
-as-before = As in the earlier task
-task_template-is = An add-on of { $size } ({ $method }); records of up to { $tokens } word pieces.
-kind-choices = It chooses one of a few answers
-kind-chat = It writes its answer
-prompt-hint = {"{"}text{"}"} stands for a record's text.
-labels-hint = One in each line.
-example-hint = Never a real patient's text: all networks read it.
-finer = Finer settings
-step-training-is = These come with the base model. Change them if you know why.
-as-offered = As it comes with the model
-step-rounds-is = For every round, lots are drawn for who trains and who scores.
-money-hint = Points are paid from a budget, and networks make a deposit.
-step-networks-is = Each decides for itself, and can leave at any time. Networks that you do not ask can approve all the same.
-step-terms-is = The networks read these terms before they approve. After that nobody can change them.
-all-settings = All settings, for a specialist
-to-the-council = Send it to the council
+summary-draft = Define the task in six steps. Training starts only after the council has signed and the networks have approved.
+summary-draft-no-template = <strong>No task templates yet.</strong> Add one for each base model with this command.
+step-model-hint = The networks train a small adapter for a pretrained language model. The base model's weights stay frozen.
+starts-from = This task continues from an earlier model.
+name-hint = Lowercase letters, digits and hyphens. Visible to everyone.
+same-as-earlier-task = Same as the earlier task
+task-template-hint = { $size } adapter ({ $method }), up to { $tokens } tokens per example.
+kind-choices = Classification: the model chooses one of several labels
+kind-chat = Chat: the model generates free text
+prompt-hint = {"{"}text{"}"} is replaced by the record's text.
+labels-hint = One per line.
+example-hint = Never use real patient data: all networks can read this.
+advanced-settings = Advanced settings
+step-training-hint = The defaults come from the task template.
+template-default = Template default
+step-rounds-hint = In each round, proposers (who train) and voters (who score the proposals) are drawn at random.
+money-hint = Points are paid out from a budget, and networks deposit collateral.
+step-networks-hint = Each network decides whether to participate, and can leave at any time. Networks that you do not select can still approve the task.
+step-terms-hint = The networks review these terms before they approve. The terms cannot be changed later.
+full-spec = Full task spec
+submit-to-council = Submit to council
 next = Next
-show-sample = Show what it learns
+preview-example = Preview example
 back = Back
-so-far-title = So far
+preview = Preview
 step-model = Model
-step-model-asks = What shall the networks build?
+step-model-title = Name and base model
 step-records = Records
-step-records-asks = What do the records look like?
+step-records-title = Record format
 step-training = Training
-step-training-asks = How hard shall they train?
+step-training-title = Training settings
 step-rounds = Rounds
-step-rounds-asks = How many rounds, and who does what?
+step-rounds-title = Rounds and time limits
 step-networks = Networks
-step-networks-asks = Who is asked?
+step-networks-title = Request approvals
 step-terms = Terms
-step-terms-asks = Is this what you mean?
+step-terms-title = Review the terms
 draft-name = Name
-draft-purpose = What it is good for, in one sentence
-draft-task_template = Base model
-draft-start_from = The earlier model
-draft-kind = How does the model answer?
-draft-system = What the model is told before every record
-draft-prompt = The question to the model
-draft-labels = Possible answers
-draft-example_text = A made-up record
-draft-example_completion = Its right answer
-draft-steps = Steps in a round
-draft-batch_size = Records in a step
+draft-purpose = Purpose, in one sentence
+draft-task_template = Task template
+draft-start_from = Model to continue from
+draft-kind = Task type
+draft-system = System prompt
+draft-prompt = Prompt
+draft-labels = Labels
+draft-example_text = Synthetic example record
+draft-example_completion = Expected completion
+draft-steps = Steps per round
+draft-batch_size = Batch size
 draft-learning_rate = Learning rate
-draft-rule = Updates are combined by
+draft-rule = Aggregation rule
 draft-rounds = Rounds
-draft-proposers = Networks that train
-draft-voters = Networks that score
-draft-min_seats = Networks needed
-draft-training_s = Time to train
-draft-committing_s = Time to score
-draft-revealing_s = Time to unseal
-draft-attesting_s = Time to confirm
-draft-appeal_s = Time for the council to object
-draft-notice_s = Wait of a new network
-draft-with_money = With money
-draft-asked = Who is asked
-draft-fault-missing = this is needed.
-draft-fault-invalid = it cannot be like this.
-draft-fault-too_small = at least { $limit }.
-draft-fault-too_large = at most { $limit }.
-draft-fault-unused = this has no use here.
-draft-fault-alike = two are alike.
-draft-fault-unknown = this is none of those that there are.
-draft-fault-taken = another task has it already.
-draft-fault-other_layout = it does not fit this base model.
-draft-fault-too_few_groups = a round needs more. Ask more networks, or need fewer.
-draft-fault-no_treasury = this consortium works without money.
+draft-proposers = Proposers per round
+draft-voters = Voters per round
+draft-min_seats = Minimum networks
+draft-training_s = Training time limit
+draft-committing_s = Commit time limit
+draft-revealing_s = Reveal time limit
+draft-attesting_s = Attestation time limit
+draft-appeal_s = Appeal period
+draft-notice_s = Notice period for new networks
+draft-with_money = Payouts and collateral
+draft-requested_nodes = Networks
+draft-error-missing = this field is required.
+draft-error-invalid = invalid value.
+draft-error-too_small = must be at least { $limit }.
+draft-error-too_large = must be at most { $limit }.
+draft-error-unused = does not apply to this task.
+draft-error-alike = contains duplicates.
+draft-error-unknown = not one of the available options.
+draft-error-taken = already used by another task.
+draft-error-other_layout = incompatible with this base model.
+draft-error-too_few_groups = too few for a round. Select more networks or lower the minimum.
+draft-error-no_treasury = this consortium has no treasury.
 
-## tasks/parts.html
+## tasks/macros.html
 
-so-far = { $time } so far
-to-come = to come
-awaited = Waiting for { $names }; time left: { $time }.
-awaited-late = The time is over, and nothing came from { $names }.
-right-from = right, from { $before }
-right-at-first = right, before training
-right = right
-not-measured = not measured yet
-terms-draw = In each of { $rounds ->
+elapsed = { $time } elapsed
+pending = pending
+waiting-for = Waiting for { $names }. Time left: { $time }.
+waiting-overdue = The deadline has passed with no response from { $names }.
+accuracy-from = accuracy, from { $before }
+accuracy-baseline = accuracy before training
+accuracy-caption = accuracy
+not-evaluated = not evaluated yet
+terms-draw = The task has { $rounds ->
         [one] 1 round
        *[other] { $rounds } rounds
-    }, up to { $proposers } networks are drawn to train and up to { $voters } to score. Everybody can check the draw.
-terms-seats = A round begins when { $seats } networks take part. Networks under one roof count as one.
-terms-start = None begins before { $time }.
-terms-notice = A network that joins the consortium later waits: { $time }.
-terms-time = There is at most { $training } to train, { $scoring } to score, { $revealing } each to hand in and to unseal, and { $attesting } to confirm.
-terms-tolerance = An update is taken in unless the scorers find that it makes the answers clearly worse (a gain below { $limit }).
-terms-points = A round that makes a new model has up to 1,000 points: 600 for those who trained, in nearly equal shares for equally good updates, and 400 for those whose scores agree with the others'. Only a refused update costs points.
-terms-money = Points are paid from a budget. Each network makes a deposit, and loses 1 % of it for silence, 5 % for scores left sealed, and 20 % for a broken file.
-terms-no-money = There is no money in it: nobody pays, is paid or is fined.
-terms-council = The council can pause or end the task. After a round it has { $time } to take its points back. A network can leave at any time.
-terms-records = Patient records stay in the hospitals. Model updates, figures about the training, scores and signatures leave them.
-sample = A made-up record. The model reads all of it, and learns the marked part.
-what-it-learns = What it learns
-answers = Answers
-free-answers = Free text
+    }. Each round draws up to { $proposers } proposers to train and up to { $voters } voters to score. Anyone can verify the draw.
+terms-seats = A round requires { $seats } participating networks. Networks in the same group count as one.
+terms-start = No round starts before { $time }.
+terms-notice = Networks that join the consortium later have a notice period of { $time }.
+terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
+terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats).
+terms-points = A final round awards up to 1,000 points: 600 to the proposers, in nearly equal shares for equally good proposals, and 400 to the voters whose scores agree with the others'. Only a refused proposal loses points.
+terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken adapter.
+terms-no-money = The task has no payouts, collateral or fines.
+terms-council = The council can pause or cancel the task, and has { $time } after a round to void its points. A network can leave at any time.
+terms-records = Patient records stay in the hospitals. Adapter updates, training metrics, scores and signatures leave them.
+example-caption = Synthetic example. The model is trained to produce the highlighted part.
+training-objective = Training objective
+output = Output
+free-text = Free text
 base-model = Base model
 steps-of = { $steps ->
         [one] 1 step
        *[other] { $steps } steps
-    } of { $records ->
-        [one] 1 record
-       *[other] { $records } records
-    } in each hospital and round
-no-spec = The hub does not have this task's document.
+    } per hospital and round, batch size { $records }
+no-spec = The hub does not have this task's spec.
 stage-running = Running
-stage-waiting = Waiting for approvals
+stage-waiting = Awaiting approvals
 stage-paused = Paused
 stage-ending = Ending
-stage-cancelled = Ended early
+stage-cancelled = Cancelled
 stage-expired = Expired
 stage-finished = Finished
-phase-requested = Draw
+phase-requested = Requested
 phase-training = Training
-phase-opening = Handing in
-phase-committing = Scoring
-phase-revealing = Unsealing
-phase-attesting = Confirming
+phase-opening = Opening
+phase-committing = Committing
+phase-revealing = Revealing
+phase-attesting = Attesting
 phase-final = Final
-phase-rejected = No better model
-phase-aborted = Broken off
-now-requested = Lots are being drawn for who trains and who scores.
-now-training = The drawn networks train in their hospitals. Each seals one update.
-now-opening = The updates are unsealed. Nobody can copy another's now.
-now-committing = Networks try each update on records of their own, and seal their scores.
-now-revealing = The scores are unsealed.
-now-attesting = Each network combines the accepted updates itself, and confirms that it gets the same model.
-rule-mean = Plain average
-rule-coordinate_median = Median (against outliers)
-rule-trimmed_mean = Trimmed average
-missed-training = No update from { $name }.
-missed-opening = The update of { $name } was not handed in.
-missed-committing = No scores from { $name }.
-missed-revealing = { $name } did not unseal its scores.
-missed-attesting = { $name } did not confirm the result.
-why-unknown = The hub does not know why.
-why-not_connected = It is not connected to the hub.
-why-no_reply = It was asked, and gave no answer.
-why-node_failed = Its software failed.
-why-inner_failed = The work failed inside the network.
-why-too_late = Its hospitals were not done in time.
-why-policy_refused = A hospital's own rules do not allow this work.
-why-not_approved = It has taken its approval back.
-why-chain_unavailable = It cannot read the shared record.
-why-hub_unavailable = It could not exchange files with the hub. That may be the hub's fault.
-why-wrong_key = It signs with another key than the consortium knows.
-why-signer_unavailable = The program that holds its key does not answer.
-why-reply_rejected = What it sent breaks a rule.
-why-refused = It refused.
-fault-silent = { $name } did not turn up
-fault-unrevealed = { $name } left its scores sealed
-fault-broken = { $name } sent a broken file
+phase-rejected = Rejected
+phase-aborted = Aborted
+phase-hint-requested = Proposers and voters are being drawn.
+phase-hint-training = The proposers are training in their hospitals. Each submits one sealed proposal.
+phase-hint-opening = The sealed proposals are being opened. It is too late to copy another network's proposal.
+phase-hint-committing = The voters are scoring each proposal on their own records and committing to their votes.
+phase-hint-revealing = The voters are revealing their votes.
+phase-hint-attesting = Each voter aggregates the accepted proposals independently and attests to the result.
+rule-mean = Mean
+rule-coordinate_median = Coordinate-wise median (robust to outliers)
+rule-trimmed_mean = Trimmed mean
+missed-training = { $name } did not submit a proposal.
+missed-opening = The proposal of { $name } was not opened.
+missed-committing = { $name } did not commit a vote.
+missed-revealing = { $name } did not reveal its vote.
+missed-attesting = { $name } did not submit an attestation.
+absence-reason-unknown = The reason is unknown.
+absence-reason-not_connected = Its node is not connected to the hub.
+absence-reason-no_reply = Its node did not reply to the request.
+absence-reason-node_failed = Its node failed.
+absence-reason-inner_failed = The job failed inside the network.
+absence-reason-too_late = Its hospitals did not finish in time.
+absence-reason-policy_refused = A hospital's policy refused the job.
+absence-reason-not_approved = It has revoked its approval.
+absence-reason-chain_unavailable = Its node cannot reach the chain.
+absence-reason-hub_unavailable = Its node could not exchange artifacts with the hub. The hub may be the cause.
+absence-reason-wrong_key = Its node signs with a key other than the registered one.
+absence-reason-signer_unavailable = Its signer is not responding.
+absence-reason-reply_rejected = Its reply was rejected as invalid.
+absence-reason-refused = Its node refused the request.
+fault-silent = { $name } did not respond
+fault-unrevealed = { $name } did not reveal its vote
+fault-broken = { $name } submitted a broken adapter
 
 ## tasks/points.html
 
-lead-round-voided = The council has taken its points back.
-points-for-it = Points for it
-voided = taken back
-points-lost = Each figure is for training and scoring together. Only a refused or broken update loses points.
-void = Take the points back …
+summary-round-voided = The council voided this round's points.
+points-awarded = Points awarded
+voided = voided
+points-lost = Each value combines proposing and voting. Only a refused or broken proposal loses points.
+void = Void round …
 
-## tasks/record.html
+## tasks/processing_record.html
 
-lead-record = <strong>{ $n ->
-        [one] One network takes
-       *[other] { $n } networks take
-    } part in this task. Their patient records stay in their hospitals.</strong> This is what the hub knows for Article 30 of the GDPR, as of { $time }.
-processing = The processing
-what-is-done = What is done
-what-is-done-is = Hospitals train an add-on ({ $method }) to the language model { $model } on their own machines. The networks' updates are scored and combined.
-records-choices = Texts, each with one of these answers: { $labels }.
-records-chat = Questions or conversations, each with a written answer.
+summary-processing-record = <strong>{ $n ->
+        [one] 1 network participates
+       *[other] { $n } networks participate
+    } in this task. Patient records stay in the hospitals.</strong> This report contains the information for Article 30 GDPR that the hub holds as of { $time }.
+processing = Processing activity
+description = Description
+processing-description = Hospitals train an adapter ({ $method }) for the language model { $model } on their own machines. The networks' proposals are scored and aggregated.
+records-choices = Texts, each with one of these labels: { $labels }.
+records-chat = Prompts or conversations, each with a written completion.
 period = Period
 period-over = From { $begin } to { $end }.
-period-open = Since { $begin }; it has not ended.
-who-takes-part = Who takes part
-own-word = hospitals and records by each network's own word
+period-open = Since { $begin } (ongoing).
+participants = Participants
+self-reported = hospital and record counts are self-reported
 hospitals = Hospitals
 records = Records
-what = What
-count = How many
+type = Type
+count = Count
 size = Size
-recipients = Who can read it
+recipients = Recipients
 measures = Technical measures
-retention = How long it is kept
-retention-unnamed = Files that no round names are removed after { $n ->
+retention = Retention
+retention-unnamed = Artifacts that no round references are deleted after { $n ->
         [one] 1 day
        *[other] { $n } days
     }.
-to-fill-in = What the controller has to add
-hub-cannot-know = the hub cannot know it
-transfer-adapter = Model updates
-transfer-report = Figures about the training
-transfer-vote = Scores
-transfer-attestation = Confirmations
-recipient-hub = who runs the hub
-recipient-token_holders = all networks and all with an access to the hub
-recipient-chain_readers = all who can read the shared record
+to-be-completed = To be completed by the controller
+to-be-completed-hint = not known to the hub
+transfer-adapter = Adapters
+transfer-report = Training reports
+transfer-vote = Votes
+transfer-attestation = Attestations
+recipient-hub = the hub's operator
+recipient-token_holders = all networks and anyone with access to the hub
+recipient-chain_readers = anyone who can read the chain
 measure-records_stay_in_hospitals = Records are read only in the hospital that holds them.
 measure-approval_by_each_network = Each network approves the task with its own key.
-measure-council_signs_actions = Networks are admitted, and tasks created, only with the council's signatures.
-measure-signed_messages = Everything that a network hands in is signed.
-measure-artifacts_checked_by_digest = Every file is checked by its fingerprint.
-measure-proposals_scored_by_vote = Other networks score each update before it is taken in.
-measure-access_by_role = Access to the hub goes by role.
-measure-audit_log_anchored = The audit log is sealed on the shared record.
-measure-tls = Connections to the hub are encrypted.
-measure-single_sign_on = People sign in by their organisation's service.
-retention-named_artifacts_kept = The hub keeps updates, reports and models without a limit.
-retention-audit_log_kept = It keeps its audit log without a limit.
-retention-chain_not_erasable = Scores, fingerprints and signatures on the shared record cannot be erased.
-fill-controllers = Controllers, and how to reach them
-fill-data_protection_officer = Data protection officer
-fill-purpose = Purpose
-fill-legal_basis = Legal basis
-fill-data_subjects = Categories of users concerned
-fill-personal_data_categories = Categories of personal data
-fill-processors = Processors
-fill-third_countries = Transfers to third countries
-fill-erasure_at_hospitals = When the hospitals erase their records
-fill-organisational_measures = Organisational measures
+measure-council_signs_actions = Admitting a network or creating a task requires the council's signatures.
+measure-signed_messages = Everything that a network submits is signed.
+measure-artifacts_checked_by_digest = Every artifact is verified against its digest.
+measure-proposals_scored_by_vote = Other networks score each proposal before it is accepted.
+measure-access_by_role = Access to the hub is role-based.
+measure-audit_log_anchored = The audit log is anchored on chain.
+measure-tls = Connections to the hub are encrypted with TLS.
+measure-single_sign_on = Users sign in with single sign-on.
+retention-named_artifacts_kept = The hub keeps proposals, reports and models indefinitely.
+retention-audit_log_kept = The hub keeps its audit log indefinitely.
+retention-chain_not_erasable = Scores, digests and signatures on the chain cannot be erased.
+controller-field-controllers = Controllers and their contact details
+controller-field-data_protection_officer = Data protection officer
+controller-field-purpose = Purpose
+controller-field-legal_basis = Legal basis
+controller-field-data_subjects = Categories of data subjects
+controller-field-personal_data_categories = Categories of personal data
+controller-field-processors = Processors
+controller-field-third_countries = Transfers to third countries
+controller-field-erasure_at_hospitals = Erasure periods at the hospitals
+controller-field-organisational_measures = Organisational measures
 
 ## tasks/round.html
 
-lead-round-final = <strong>It made a new model.</strong>
-lead-round-no-better = <strong>The model stays as it was.</strong> Enough updates were accepted, but most voters found the combined model worse than the previous one.
-lead-round-mostly-refused = <strong>Most updates were refused, so the model stays as it was.</strong>
-lead-round-aborted = <strong>It was broken off, and does not count.</strong> Too few answered or agreed, or the task was paused.
-lead-round-open = <strong>It is under way.</strong>
-lead-round-updates = { $n } of { $all } updates were taken in.
-open-its-model = Open its model
-what-each-added = What each update added
-bars-legend = right of the line: better answers. Left of the dashes: refused
-report = { $sites ->
+summary-round-final = <strong>This round produced a new model.</strong>
+summary-round-better = <strong>Accuracy improved from { $before } to { $now }.</strong>
+summary-round-worse = <strong>Accuracy on the test records dropped from { $before } to { $now }.</strong>
+summary-round-same = <strong>Accuracy went from { $before } to { $now }, which is not a significant change.</strong>
+summary-round-no-better = <strong>The model is unchanged.</strong> Enough proposals were accepted, but most voters found the aggregate worse than its parent.
+summary-round-mostly-refused = <strong>Most proposals were refused, so the model is unchanged.</strong>
+summary-round-aborted = <strong>This round was aborted and does not count.</strong> Too few networks responded or agreed, or the task was paused.
+summary-round-open = <strong>This round is in progress.</strong>
+summary-round-proposals = { $n } of { $total } proposals were accepted.
+view-model = View model
+proposal-effects = Effect of each proposal
+bars-legend = median loss reduction in nats; refused if left of the dashed line
+training-report = Self-reported: { $sites ->
         [one] 1 hospital
        *[other] { $sites } hospitals
     }, { $records ->
         [one] 1 record
        *[other] { $records } records
-    }, by its own word.
-report-loss = Its error in training went from { $first } to { $last }.
+    }.
+report-loss = Training loss went from { $first } to { $last }.
 not-scored = Not scored
 being-scored = Being scored
 sealed = Sealed
-still-training = Still training
-nothing-came = Nothing came
-loss-rose = Its own report points at the training: the error rose. Ask the network what has changed in its records.
-who-was-missing = Who was missing, and why
-a-fault = A fault: { $what }.
-who-did-what = Who did what, when
-began-took = { $time }; { $took } in all
-dashed = Dashed: nothing came
-who-scored-how = Who scored how
-sealed-until = sealed until all were in
-scored-by = Scored by
-its-own = its own
+still-training = Training
+not-submitted = Not submitted
+loss-rose = Its own report shows that the training loss increased. Ask the network whether its data has changed.
+absences-and-faults = Absences and faults
+fault-label = Fault: { $what }.
+timeline = Timeline
+timeline-hint = started { $time }, duration { $duration }
+timeline-legend-missing = Dashed: not submitted
+scores-by-voter = Scores by voter
+scores-by-voter-hint = in nats; hidden until the reveal phase
+voter = Voter
+own-proposal = own proposal
 not-received = Not received
-what-travelled = What left the networks
+data-transferred = Data that left the networks
 patient-records = Patient records
 none = None
-updates = Updates
-files-of = { $n ->
-        [one] 1 file
-       *[other] { $n } files
+proposals = Proposals
+adapters-of-size = { $n ->
+        [one] 1 adapter
+       *[other] { $n } adapters
     } of { $size }
-scores = Scores
-of-networks = of { $n ->
+votes = Votes
+from-networks = from { $n ->
         [one] 1 network
        *[other] { $n } networks
     }
-settled = Settled
+confirmed = Confirmed on chain
 yes = Yes
-not-settled = Not yet: the shared record can still change.
-model-before = Model before
-model-after = Model after
+not-confirmed = Not yet: a chain reorganisation could still change it.
+parent-digest = Parent
+aggregate-digest = Aggregate
 gas = Gas
-lead-round-better = <strong>It made the model better: { $now } right, from { $before }.</strong>
-lead-round-worse = <strong>On the test records the model got worse: { $now } right, from { $before }.</strong>
-lead-round-same = <strong>The new model gets { $now } right, from { $before }; that may be chance.</strong>
-standing-accepted = Taken in
+standing-accepted = Accepted
 standing-refused = Refused
 standing-unscored = Too few scores
 standing-broken = Broken
 standing-undecided = Undecided
-standing-why-refused = <strong>Refused: with it, the model answers clearly worse.</strong> The middle of the others' scores is { $gain }, and { $limit } is the limit.
-standing-why-unscored = <strong>Left out: too few networks scored it.</strong> That is no fault of its network.
-standing-why-broken = <strong>Left out: most voters found the file unusable.</strong>
-standing-why-undecided = <strong>Undecided: the missing votes could have tipped the decision.</strong> That is no fault of its network.
+standing-reason-refused = <strong>Refused: this proposal makes the model clearly worse.</strong> The other networks' median score is { $effect }, and the threshold is { $limit }.
+standing-reason-unscored = <strong>Excluded: too few voters scored this proposal.</strong> This does not count against the proposer.
+standing-reason-broken = <strong>Excluded: most voters found the adapter file unusable.</strong>
+standing-reason-undecided = <strong>Undecided: the missing votes could have changed the outcome.</strong> This does not count against the proposer.
 
 ## tasks/task.html
 
-lead-task-learnt = <strong>The model gets { $now } right; before training it got { $before }.</strong>
-lead-task-measured = <strong>The model gets { $now } right; after round { $n } it got { $before }.</strong>
-lead-task-waiting = <strong>{ $n ->
-        [one] One more network has
-       *[other] { $n } more networks have
-    } to take part before a round can begin.</strong>
-lead-task-round = Round { $n } of { $all } is under way: { $phase }.
-lead-task-early = It begins by itself on { $time }.
-lead-task-deposits = It begins when { $n } networks have made their deposit.
+summary-task-accuracy = <strong>Accuracy is { $now }, compared with { $before } before training.</strong>
+summary-task-accuracy-since = <strong>Accuracy is { $now }, compared with { $before } after round { $n }.</strong>
+summary-task-waiting = <strong>{ $n ->
+        [one] 1 more network
+       *[other] { $n } more networks
+    } must participate before a round can start.</strong>
+summary-task-round = Round { $n } of { $total } is in progress (phase: { $phase }).
+summary-task-scheduled = The task starts automatically on { $time }.
+summary-task-collateral = The task starts once { $n } networks have deposited collateral.
+summary-task-running = The next round starts automatically.
+summary-task-paused = The task is paused after { $n } of { $total } rounds, until the council unpauses it.
+summary-task-ending = The council has cancelled the task. Its last round is still open.
+summary-task-cancelled = The council cancelled the task after { $n } of { $total } rounds.
+summary-task-expired = The task expired after { $n } of { $total } rounds because it was inactive for too long.
+summary-task-finished = The task finished after { $total ->
+        [one] 1 round
+       *[other] { $total } rounds
+    }.
 pause = Pause
-unpause = Let it go on
-end-early = End early …
-round-now = Round { $n } now
-curve = Right answers after each round
+unpause = Unpause
+cancel-task = Cancel task …
+current-round = Round { $n } (in progress)
+accuracy-by-round = Accuracy by round
 on-records = on { $n ->
         [one] 1 test record
        *[other] { $n } test records
@@ -1266,42 +1277,32 @@ on-records = on { $n ->
 rounds = Rounds
 round = Round
 result = Result
-right-column = Right
-took = Took
-worth-a-look = Worth a look
-taken-in = { $n } of { $all } updates taken in
-left-out = The update of { $name } was left out
-approved-of = { $n } approved, { $needed } needed
+duration = Duration
+warnings = Warnings
+proposals-accepted = { $n } of { $total } proposals accepted
+proposal-not-accepted = The proposal of { $name } was not accepted.
+approved-of = { $n } approved, { $needed } required
 network = Network
-its-answer = Its answer
+approval = Approval
 points = Points
-deposit = Deposit
+collateral = Collateral
 approved = Approved
-in-notice = It joined later, and still waits for its seat.
-declined = Said no
-revoked = Has left
-not-approved = Has not approved
+in-notice = Joined recently; still in its notice period.
+declined = Declined
+revoked = Revoked
+not-approved = Not approved
 terms = Terms
 number = Number
-digest-of-terms = Fingerprint of the terms
-digest-of-spec = Fingerprint of the task's document
+terms-digest = Terms digest
+spec-digest = Task spec digest
 budget = Budget
-paid-in = Paid in
+funded = Funded
 paid-out = Paid out
-paid-back = Given back
-how-to-pay = Money moves only by its owner's own key:
-papers = Papers
-record = Record of processing activities
-record-for = The report for your data protection officer.
-evidence = Evidence, with its proofs
-evidence-is = It can be checked without the hub. It holds the whole audit log, with users's names.
-like-this = Draft a task like this one
-lead-task-running = The next round begins by itself.
-lead-task-paused = It is paused after { $n } of { $all } rounds, until the council lets it go on.
-lead-task-ending = The council has ended it; its last round is still open.
-lead-task-cancelled = The council ended it after { $n } of { $all } rounds.
-lead-task-expired = It stood still for too long, and ended after { $n } of { $all } rounds.
-lead-task-finished = { $all ->
-        [one] Its round is
-       *[other] Its { $all } rounds are
-    } done.
+refunded = Refunded
+how-to-pay = Payments must be signed with the account owner's key:
+compliance-reports = Compliance reports
+processing-record = Record of processing activities
+processing-record-hint = For your data protection officer.
+evidence = Evidence bundle
+evidence-hint = Can be verified without the hub. Contains the entire audit log, including user names.
+duplicate-task = Draft a similar task
