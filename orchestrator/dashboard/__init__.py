@@ -1,6 +1,6 @@
-"""The dashboard: pages that the server makes, and that read themselves again when something happens.
+"""The hub's web dashboard: server-rendered pages that refresh when an event arrives.
 
-``pages/`` has the routes, ``templates/`` the pages, ``texts/`` all that users read. ``docs/how-to/dashboard.md``.
+Routes are in `pages/`, Jinja templates in `templates/`, and translated messages in `texts/`.
 """
 
 from orchestrator.dashboard import live, sign_in, single_sign_on, static_files
@@ -17,6 +17,6 @@ from orchestrator.dashboard.pages import (
     withdrawals,
 )
 
-# Drafting before tasks: /tasks/new is no task's number.
+# `drafting` must precede `tasks`, or /tasks/new would match /tasks/{task}.
 _PAGES = (overview, networks, drafting, tasks, rounds, models, withdrawals, council, audit, settings)
 ROUTERS = tuple(each.router for each in (static_files, sign_in, single_sign_on, live, *_PAGES))

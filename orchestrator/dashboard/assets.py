@@ -1,6 +1,6 @@
-"""Styles, scripts and browser libraries: where they lie, and the addresses that they have.
+"""Paths and URLs of the dashboard's stylesheets, scripts and third-party browser libraries.
 
-An address carries the hash of the content: a browser may keep it for ever, and gets a changed one at once.
+URLs include a content hash, so browsers can cache them indefinitely and still get updates.
 """
 
 from functools import cache
@@ -15,22 +15,22 @@ VENDOR_FILES = {
     "echarts.js": "echarts/dist/echarts.min.js",
     "webauthn.js": "@simplewebauthn/browser/dist/bundle/index.umd.min.js",
 }
-"""The browser libraries that the pages load, by the name they are served under, from ``npm ci``'s folder."""
+"""Third-party libraries: served name to path below `node_modules`, which `npm ci` creates."""
 
 
 def vendor_path(name: str) -> Path:
-    """Where npm put a browser library."""
+    """Return the path of the browser library that is served under `name`."""
     return MODULES_FOLDER / VENDOR_FILES[name]
 
 
 def missing_vendor_files() -> tuple[str, ...]:
-    """The browser libraries that are not installed; ``npm ci`` in this folder installs them."""
+    """Return the names of the browser libraries that `npm ci` has not installed."""
     return tuple(name for name in VENDOR_FILES if not vendor_path(name).is_file())
 
 
 @cache
 def asset_url(name: str) -> str:
-    """Of a browser library, or of one of our own files."""
+    """Return the cache-busting URL of a browser library or static file."""
     folder, path = ("vendor/", vendor_path(name)) if name in VENDOR_FILES else ("", STATIC_FOLDER / name)
     version = sha256(path.read_bytes()).hexdigest()[:12] if path.is_file() else "missing"
     return f"/static/{folder}{name}?v={version}"

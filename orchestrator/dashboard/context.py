@@ -1,7 +1,7 @@
-"""A signed-in user's request for a page: who asks, what they may, and how a form is taken.
+"""The per-request context of a page: the signed-in user, permissions, rendering and form handling.
 
-A page's route is named after the operation of the API that does the same. So one table says who may
-(``permissions``), and the audit log has the same word for both.
+Each page's route is named after the equivalent API operation, so the dashboard and the API share one
+permission table and the same operation names in the audit log.
 """
 
 from collections.abc import Callable, Iterator
@@ -38,7 +38,7 @@ Route = TypeVar("Route", bound=Callable[..., Any])
 
 @dataclass(frozen=True)
 class PageContext:
-    """In templates it is ``ctx``."""
+    """A signed-in user's request for a page. Templates get it as `ctx`."""
 
     request: Request
     services: Services
@@ -46,31 +46,45 @@ class PageContext:
 
     @property
     def form(self) -> QueryParams:
-        """The fields that were sent; none with a GET."""
+        """The submitted form fields; empty for a GET request."""
         form: QueryParams = self.request.state.form
         return form
 
     def may(self, operation: str) -> bool:
-        """Whether the API would let this user."""
+        """Return whether the user may perform the API operation with this id."""
         return permissions.may(self.session, operation)
 
     @contextmanager
     def read_consortium(self) -> Iterator[Consortium]:
-        """One consistent state, for as long as the page is made."""
+        """Open a read transaction and yield a consistent snapshot of the consortium."""
         with self.services.database.read() as unit:
             yield Consortium(unit, self.services.clock)
 
     def render(self, template: str, status: int = 200, /, **values: object) -> Response:
-        """A page with the navigation."""
+        """Render a template with the navigation and this context.
+
+        Args:
+            template: Path below `templates/`, without `.html`.
+            status: HTTP status code.
+            **values: Template variables.
+        """
         return render(self.request, template, status, ctx=self, **{"problem": None, **values})
 
     def get_int(self, field: str) -> int | None:
-        """A whole number of the form, if there is one."""
+        """Return a form field as a non-negative integer, or None if it is missing or not one."""
         text = self.form.get(field, "")
         return int(text) if text.isascii() and text.isdecimal() and len(text) < 19 else None
 
     def parse_form(self, model: type[Model], **values: object) -> Model:
-        """The form's fields that the model has, and these. Raises ValidationError."""
+        """Validate the form against a pydantic model, ignoring empty and unknown fields.
+
+        Args:
+            model: The request model.
+            **values: Values that override the form's.
+
+        Raises:
+            ValidationError: A field is missing or invalid.
+        """
         sent = {name: text.strip() for name, text in self.form.items() if name in model.model_fields}
         return model.model_validate(
             {name: text for name, text in sent.items() if text} | values, strict=False
@@ -79,7 +93,16 @@ class PageContext:
     def handle_form(
         self, template: str, perform: Callable[[], Response | str], /, **values: object
     ) -> Response:
-        """Show a form, or have it done, and go where that says. One that is refused keeps what was typed."""
+        """Render a form on GET, and process it on POST.
+
+        If the submission fails with an expected error, the form is rendered again with the error and
+        the user's input.
+
+        Args:
+            template: The form's template.
+            perform: Processes the submission, and returns a response or a path to redirect to.
+            **values: Template variables.
+        """
         if self.request.method != "POST":
             return self.render(template, **values)
         try:
@@ -101,7 +124,14 @@ class PageContext:
     def confirm(
         self, kind: str, back: str, perform: Callable[[], Response | str], /, **values: object
     ) -> Response:
-        """A page that asks before it does. Its texts are ``ask-QUESTION`` and ``lead-ask-QUESTION``."""
+        """Render a confirmation page on GET, and run the action on POST.
+
+        Args:
+            kind: Selects the messages `confirm-KIND`, `summary-confirm-KIND` and `confirm-KIND-submit`.
+            back: Path that the cancel button links to.
+            perform: Runs the action, and returns a response or a path to redirect to.
+            **values: Variables of those messages.
+        """
         return self.handle_form("confirm", perform, kind=kind, back=back, values=values)
 
 
@@ -116,9 +146,15 @@ async def _build_context(request: Request, services: ServicesOfApp) -> PageConte
 
 
 PageContextDep = Annotated[PageContext, Depends(_build_context)]
-"""Raises Unauthenticated, NotAllowedError."""
+"""Dependency that requires a session with permission for the route's operation."""
 
 
 def form_route(router: APIRouter, path: str, operation: str) -> Callable[[Route], Route]:
-    """The route of a form, which shows it and takes it."""
+    """Return a decorator that registers one endpoint for both GET and POST.
+
+    Args:
+        router: The router to add the route to.
+        path: The form's URL path.
+        operation: Id of the equivalent API operation, for permissions and the audit log.
+    """
     return router.api_route(path, methods=["GET", "POST"], name=operation)

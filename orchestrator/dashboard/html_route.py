@@ -1,7 +1,7 @@
-"""Routes that answer users: every answer carries the pages' security policy, and every error is a page.
+"""The route class for HTML pages: sessions, CSRF check, security policy and error pages.
 
-A reader without a session is sent to sign in, and then back. A form that comes without one is not lost: it
-is shown again, to be sent once more.
+Unauthenticated users are redirected to the sign-in page and back afterwards. A form that is posted
+without a session is returned to the browser, so that it can be resubmitted after signing in.
 """
 
 import re
@@ -57,36 +57,43 @@ Handler = Callable[[Request], Coroutine[Any, Any, Response]]
 
 @dataclass(frozen=True)
 class Problem:
-    """Why something was refused. ``detail`` is the API's English sentence, ``field`` a form's field."""
+    """An error as shown on a page.
+
+    Attributes:
+        code: Stable error code, which selects the translated message.
+        detail: The API's error message, in English.
+        field: Name of the invalid form field, if known.
+    """
 
     code: str
     detail: str
     field: str | None = None
     groups: tuple[int, ...] = ()
-    """Of a check number, those that differ."""
+    """For a wrong check number, the positions of the digit groups that differ, from 1."""
 
     @classmethod
     def from_error(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
-        """What is said of an error."""
+        """Build a problem from an exception. Of several validation errors, only the first is used."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
             return cls("invalid_field", first["msg"], str(first["loc"][0]) if first["loc"] else None)
-        said = str(error)
+        message = str(error)
         field, groups = getattr(error, "field", None), tuple(getattr(error, "groups", ()))
-        return cls(error.code, f"{said[:1].upper()}{said[1:]}.", field, groups)
+        return cls(error.code, f"{message[:1].upper()}{message[1:]}.", field, groups)
 
 
 class HtmlRoute(APIRoute):
-    """A route whose answers, errors included, are for a browser.
+    """A route that responds with HTML, also for errors.
 
-    Whoever has a session is counted and served as by the API; strangers take turns.
+    Signed-in users have the same rate and concurrency limits as in the API. Unauthenticated clients
+    share a separate concurrency limit.
     """
 
     anonymous_work: AnonymousWork = "request"
-    """What it takes to answer a stranger."""
+    """Selects the concurrency limit for unauthenticated requests to this route."""
 
     def get_route_handler(self) -> Handler:
-        """The endpoint's handler with errors turned to pages and the headers added."""
+        """Wrap the endpoint with the origin check, session lookup, limits, error pages and CSP header."""
         inner = super().get_route_handler()
         work = self.anonymous_work
 
@@ -94,11 +101,11 @@ class HtmlRoute(APIRoute):
             services = get_services(request)
             try:
                 _require_own_origin(request)
-                # Before the turn, so that nobody holds one up with a form that trickles.
+                # Read the body before taking a slot, so that a slow upload cannot occupy one.
                 request.state.form = await _read_form(request)
                 session = request.state.session = await _load_session(request, services)
-                place = _get_slot(request, services, session, work)
-                response = await run_in_slot(request.scope, place, partial(inner, request))
+                slot = _get_slot(request, services, session, work)
+                response = await run_in_slot(request.scope, slot, partial(inner, request))
             except UnauthenticatedError:
                 response = _sign_in_response(request)
             except RequestValidationError:
@@ -116,7 +123,7 @@ class HtmlRoute(APIRoute):
 def _get_slot(
     request: Request, services: Services, session: Principal | None, work: AnonymousWork
 ) -> AbstractAsyncContextManager[None]:
-    """Where the request is answered. Raises TooManyRequestsError."""
+    """Return the request's concurrency slot. Raises `TooManyRequestsError` at the rate limit."""
     if session is None or work != "request":
         return services[RequestSlots].for_anonymous(get_client_address(request), work)
     services[Throttle].check_request(session)
@@ -124,7 +131,7 @@ def _get_slot(
 
 
 async def _read_form(request: Request) -> QueryParams:
-    """The fields of a form. Raises TooLargeError, RequestTimeoutError."""
+    """Read a URL-encoded form. Raises `TooLargeError` or `RequestTimeoutError`."""
     if request.method in _SAFE_METHODS:
         return QueryParams()
     is_sign_in = request.url.path.startswith("/log")
@@ -138,24 +145,24 @@ async def _load_session(request: Request, services: Services) -> Principal | Non
     secret = request.cookies.get(SESSION_COOKIE)
     if not secret:
         return None
-    look = partial(run_in_threadpool, services[SessionService].authenticate, secret)
+    authenticate = partial(run_in_threadpool, services[SessionService].authenticate, secret)
     return await run_in_slot(
-        request.scope, services[RequestSlots].for_lookup(get_client_address(request)), look
+        request.scope, services[RequestSlots].for_lookup(get_client_address(request)), authenticate
     )
 
 
 def _require_own_origin(request: Request) -> None:
-    """Refuse what another site's page sent with our cookie; browsers name the sender with every POST."""
+    """Reject cross-site requests (CSRF) by the `Origin` header, which browsers send with every POST."""
     if request.method in _SAFE_METHODS:
         return
-    # Not parsed: what is no address, `http://[` for one, makes Python's parser raise.
+    # Compare as strings: Python's URL parser raises on malformed values such as `http://[`.
     host = request.headers.get("host", "").lower()
     if not host or request.headers.get("origin", "").lower() not in (f"https://{host}", f"http://{host}"):
         raise NotAllowedError("cross-origin form submissions are not allowed; use the dashboard's own pages")
 
 
 def get_return_path(request: Request) -> str:
-    """The page that somebody wanted before they were sent to sign in."""
+    """Return the local path that was requested before signing in, or `/` if it is missing or unsafe."""
     wanted = request.cookies.get(RETURN_COOKIE, "")
     return wanted if _RETURN_PATH.fullmatch(wanted) else "/"
 

@@ -1,6 +1,7 @@
-"""The pages' live stream: it says that something has happened, once for each burst of events.
+"""Server-sent events that tell open pages to refresh.
 
-A page then reads itself again. So there is one way to make a page, and a stream that was cut misses nothing.
+Messages carry no data: the browser fetches the page again. Pages therefore have a single rendering
+path, and an interrupted stream loses nothing.
 """
 
 from collections.abc import AsyncGenerator
@@ -20,14 +21,14 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 @router.get("/stream", name="follow_events")
 async def follow(ctx: PageContextDep) -> Response:
-    """Server-sent events, from now on."""
+    """Stream change notifications, starting after the latest event."""
     feed = ctx.services[EventFeed]
     batches = feed.follow(await run_in_threadpool(feed.last_event_id), ctx.session)
     return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")
 
 
 async def stream_changes(batches: AsyncGenerator[Batch]) -> AsyncGenerator[str]:
-    """A line for each batch, until the session ends or the reader goes away."""
+    """Yield one SSE message per batch of events, until the session ends or the client disconnects."""
     async with aclosing(batches):
         await anext(batches)
         yield "retry: 2000\n: open\n\n"

@@ -1,4 +1,4 @@
-"""Turns answers into HTML: a Jinja environment for each language."""
+"""Template rendering, with one Jinja environment per language."""
 
 from functools import cache
 from pathlib import Path
@@ -14,12 +14,19 @@ from orchestrator.dashboard.translator import Language, Translator, get_translat
 
 
 def get_request_translator(request: Request) -> Translator:
-    """In the language that the browser asks for."""
+    """Return the translator for the request's `Accept-Language` header."""
     return get_translator(negotiate_language(request.headers.get("accept-language", "")))
 
 
 def render(request: Request, template: str, status: int = 200, /, **values: object) -> HTMLResponse:
-    """A page. In templates ``t`` is the reader's ``Translator``."""
+    """Render a template in the request's language. Templates get the `Translator` as `t`.
+
+    Args:
+        request: The request, available to the template as `request`.
+        template: Path below `templates/`, without `.html`.
+        status: HTTP status code.
+        **values: Template variables.
+    """
     environment = _environment(get_request_translator(request).language)
     html = environment.get_template(f"{template}.html").render(values, request=request)
     return HTMLResponse(html, status, {"Vary": "Accept-Language"})

@@ -1,4 +1,4 @@
-"""Signing in and out: a passkey, a single-use link or a token in exchange for a session cookie."""
+"""Sign-in and sign-out routes: exchange a passkey, one-time link or API token for a session cookie."""
 
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated
@@ -58,7 +58,7 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
     except UnauthenticatedError as error:
         return render_sign_in_page(request, error)
     holder = services[SessionService].authenticate(secret)
-    # Who comes by a user's link has no passkey yet, or has lost it.
+    # A user who signs in by link has no passkey yet, or has lost it.
     offer_passkey = (
         holder is not None and holder.user is not None and get_passkey_service(services).is_possible
     )
@@ -68,7 +68,7 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
 
 @router.post("/login")
 def sign_in(request: Request, services: ServicesOfApp) -> Response:
-    """A session for the token in the form."""
+    """Open a session for the API token in the form."""
     try:
         secret = services[SessionService].open(
             _authenticate_token(services, request.state.form.get("token", "").strip())
@@ -80,13 +80,13 @@ def sign_in(request: Request, services: ServicesOfApp) -> Response:
 
 @router.get("/login/passkey")
 def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
-    """What the browser is to sign."""
+    """Return the WebAuthn authentication options, including the challenge."""
     return JSONResponse(get_passkey_service(services).begin_signing_in())
 
 
 @router.post("/login/passkey")
 def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
-    """A session for whoever has signed it."""
+    """Verify a WebAuthn assertion and open a session for the passkey's owner."""
     try:
         holder = get_passkey_service(services).authenticate(request.state.form.get("credential", ""))
         secret = services[SessionService].open(holder)
@@ -109,14 +109,14 @@ def sign_out(request: Request, services: ServicesOfApp) -> Response:
 
 @lru_cache(maxsize=1)
 def get_passkey_service(services: Services) -> "PasskeyService":
-    """Made at first use: its library would be a tenth of every start."""
+    """Return the passkey service. It is created lazily, because importing WebAuthn slows startup by 10%."""
     from orchestrator.identity.passkeys import PasskeyService
 
     return PasskeyService(services.database, services.clock, services[AppOptions].public_url)
 
 
 def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
-    """The page with all ways in, and what went wrong with the last one."""
+    """Render the sign-in page; with `error`, show it and respond with status 401."""
     services = get_services(request)
     if error is not None:
         set_refusal_reason(error.code)
@@ -131,7 +131,11 @@ def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Re
 
 
 def render_signed_in_page(request: Request, secret: str) -> Response:
-    """A page that leads on. A redirect that began on another site would come without the strict cookie."""
+    """Set the session cookie to `secret`, and render a page that forwards to the requested path.
+
+    An HTTP redirect would not work: browsers omit a SameSite=Strict cookie from redirect chains that
+    started on another site.
+    """
     onward = render(request, "sign_in/redirect", url=get_return_path(request), message="signed-in")
     return _with_cookie(onward, request, secret)
 

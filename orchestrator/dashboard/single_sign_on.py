@@ -1,4 +1,4 @@
-"""People sign in by the consortium's identity provider."""
+"""Routes for single sign-on with the consortium's OpenID Connect provider."""
 
 import hmac
 import secrets
@@ -28,7 +28,7 @@ _PATH = "/login/sso"
 
 
 class _ProviderRoute(HtmlRoute):
-    """What asks the identity provider, which may take its time."""
+    """A route that calls the identity provider, which may be slow and has its own concurrency limit."""
 
     anonymous_work = "provider"
 
@@ -38,16 +38,17 @@ router = APIRouter(route_class=_ProviderRoute, include_in_schema=False)
 
 @router.post(_PATH)
 def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
-    """To the identity provider, with a secret in this browser that the way back needs."""
+    """Send the browser to the identity provider, and set a cookie that binds the attempt to it."""
     provider = _provider(services)
     secret = secrets.token_urlsafe(32)
     try:
         url = provider.begin(OidcAttempt.from_secret(secret), _redirect_url(services))
     except UnavailableError as error:
         return render_sign_in_page(request, error)
-    # A page, not a redirect: the policy on forms would also be applied to where a redirect leads.
+    # Respond with a page, because the CSP's `form-action` would also block a redirect to the provider.
     response = render(request, "sign_in/redirect", url=url, message="to-provider")
-    # Lax, because the browser comes back from another site; it is worth nothing without the provider's code.
+    # SameSite=Lax, because the browser returns from another site. The cookie is useless without the
+    # provider's authorization code.
     response.set_cookie(
         ATTEMPT_COOKIE,
         secret,
@@ -68,7 +69,7 @@ def finish_single_sign_on(
     state: Annotated[str, Query(max_length=200)] = "",
     iss: Annotated[str | None, Query(max_length=500)] = None,
 ) -> Response:
-    """A session for whoever comes back from the identity provider with what it was sent there with."""
+    """Handle the provider's callback: check the state, exchange the code and open a session."""
     provider = _provider(services)
     try:
         user = _authenticate(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
@@ -103,5 +104,5 @@ def _provider(services: Services) -> "OidcProvider":
 
 
 def _redirect_url(services: Services) -> str:
-    # From the settings, never from the request: whoever sends a Host header must not choose where codes go.
+    # Use the configured URL: a forged Host header must not decide where authorization codes are sent.
     return f"{services[AppOptions].public_url.rstrip('/')}{_PATH}/done"

@@ -1,4 +1,4 @@
-"""Styles, scripts and browser libraries from our own origin: known names only, compressed once."""
+"""Routes for static files. Only known names are served, and each file is compressed once."""
 
 import gzip
 from functools import cache
@@ -19,7 +19,7 @@ router = APIRouter(prefix="/static", route_class=HtmlRoute, include_in_schema=Fa
 
 @router.get("/vendor/{name}")
 def read_vendor_file(name: str, request: Request) -> Response:
-    """A browser library."""
+    """Serve a third-party browser library."""
     if name not in assets.VENDOR_FILES or not assets.vendor_path(name).is_file():
         raise NotFoundError("static file not found")
     return _file(assets.vendor_path(name), request)
@@ -27,14 +27,14 @@ def read_vendor_file(name: str, request: Request) -> Response:
 
 @router.get("/{name}")
 def read_static_file(name: str, request: Request) -> Response:
-    """One of the dashboard's own files."""
+    """Serve one of the dashboard's own stylesheets, scripts or images."""
     if name not in _own_files():
         raise NotFoundError("static file not found")
     return _file(assets.STATIC_FOLDER / name, request)
 
 
 def _file(path: Path, request: Request) -> Response:
-    # An address with the content's hash may be kept for ever; one without is asked for again.
+    # URLs with a content hash can be cached indefinitely; others must be revalidated.
     headers = {
         "Cache-Control": _IMMUTABLE if "v" in request.query_params else "no-cache",
         "Vary": "Accept-Encoding",
@@ -47,7 +47,7 @@ def _file(path: Path, request: Request) -> Response:
 
 @cache
 def _content(path: Path, is_compressed: bool) -> bytes:
-    # Held once, however many read it slowly.
+    # Cached, so that slow clients share one copy in memory.
     plain = path.read_bytes()
     return gzip.compress(plain, compresslevel=6, mtime=0) if is_compressed else plain
 

@@ -1,4 +1,4 @@
-"""What a person does on a page."""
+"""User actions for browser tests."""
 
 import re
 from collections.abc import Iterable
@@ -12,7 +12,7 @@ from tests.browser.chromium import violations
 
 
 def press(page: Page, button: str) -> None:
-    """By the keyboard, as everything here."""
+    """Press a button with the keyboard, so that the tests also cover keyboard access."""
     page.get_by_role("button", name=button, exact=True).press("Enter")
 
 
@@ -39,14 +39,14 @@ def fill(page: Page, **fields: str) -> None:
 
 
 def next_step(page: Page, step: str) -> None:
-    """To this step of a task's draft."""
+    """Advance the task wizard, expect the given step, and check its accessibility."""
     press(page, "Next")
     expect(page.locator("[aria-current=step]")).to_contain_text(step)
     assert violations(page) == []
 
 
 def sign_and_submit(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
-    """The order on this page goes to members of the council as a file, and comes back."""
+    """Download the page's governance action, sign it with each key, and submit the signed file."""
     file = download_file(page, "Save the file", folder)
     for key_file in key_files:
         options = ("--key-file", str(key_file), "--deployment", str(deployment), "--yes")

@@ -1,4 +1,4 @@
-"""Debian's Chromium, a hub for it to look at, and what every page is held to."""
+"""Browser test support: Chromium, a running hub, and accessibility checks."""
 
 import os
 import shutil
@@ -21,13 +21,13 @@ from tests.support.orchestrator_server import serving
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 WIDE, NARROW = {"width": 1440, "height": 900}, {"width": 390, "height": 844}
 TIMEOUT_MS = 60_000
-"""Busy machines are slow; a page that never changes still fails."""
+"""Generous, because busy machines are slow."""
 expect.set_options(timeout=TIMEOUT_MS)
 
 
 @contextmanager
 def running_chromium() -> Iterator[Browser]:
-    """Headless."""
+    """Run headless Chromium."""
     arguments = ["--disable-gpu", "--disable-background-networking", *["--no-sandbox"] * (os.geteuid() == 0)]
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=arguments)
@@ -37,21 +37,21 @@ def running_chromium() -> Iterator[Browser]:
 
 @contextmanager
 def served(app: FastAPI, port: int) -> Iterator[None]:
-    """At ``http://localhost:PORT``: browsers make no passkeys for an address in numbers."""
+    """Serve the app at `http://localhost:PORT`. Browsers do not create passkeys for an IP address."""
     with serving(SimpleNamespace(app=app), port=port):  # type: ignore[arg-type]
         yield
 
 
 @dataclass
 class Tabs:
-    """Opens pages, each in a browser of its own. None may have a script error, or break its policy."""
+    """Opens pages in separate browser contexts, and fails on script errors or CSP violations."""
 
     browser: Browser
     pages: list[Page] = field(default_factory=list)
     complaints: list[str] = field(default_factory=list)
 
     def open(self, url: str, cookie: str | None = None, **options: Any) -> Page:
-        """An empty page whose paths are those of the hub at ``url``."""
+        """Open a blank page whose relative URLs resolve against `url`."""
         usual = {"viewport": WIDE, "locale": "en-GB", "timezone_id": "UTC", "color_scheme": "light"}
         context = self.browser.new_context(base_url=url, **usual | options)
         context.set_default_timeout(TIMEOUT_MS)
@@ -64,7 +64,7 @@ class Tabs:
         return page
 
     def close(self) -> None:
-        """An answer that refuses, or a hub that is away, is the test's own doing."""
+        """Close all pages and assert that none logged an error, other than a failed request."""
         for page in self.pages:
             page.context.close()
         assert [each for each in self.complaints if "Failed to load resource" not in each] == []
@@ -72,14 +72,14 @@ class Tabs:
 
 @dataclass
 class Showcase:
-    """The made-up consortium, being served."""
+    """A running hub with the showcase data."""
 
     url: str
     action: str
     cookies: dict[str, str]
 
     def show(self, page: Page, shown: dashboard_showcase.ShowcasePage) -> None:
-        """Go to a page as who looks at it."""
+        """Open a showcase page as its role."""
         page.context.add_cookies(
             [{"name": "collegium_session", "value": self.cookies[shown.role], "url": self.url}]
         )
@@ -90,7 +90,7 @@ class Showcase:
 
 @contextmanager
 def showcase(folder: Path) -> Iterator[Showcase]:
-    """On a port of its own."""
+    """Serve the showcase on a free port."""
     story, (port,) = Scenario(folder), free_ports(1)
     app = create_test_app(story, public_url=f"http://localhost:{port}")
     action = dashboard_showcase.populate_showcase(story, app)
@@ -103,8 +103,8 @@ def showcase(folder: Path) -> Iterator[Showcase]:
 
 
 def violations(page: Page, only: str | None = None) -> list[str]:
-    """What axe-core finds, by all its rules or by one; contrast of 4.5 : 1 is among them."""
-    # Not as a script of the page, whose policy would refuse it.
+    """Return axe-core's accessibility violations, for all rules or for the rule `only`."""
+    # Evaluate axe directly, because the page's CSP would block a script tag.
     if not page.evaluate("'axe' in window"):
         page.evaluate((MODULES_FOLDER / "axe-core" / "axe.min.js").read_text() + ";0")
     options = {"resultTypes": ["violations"], "preload": False} | ({"runOnly": [only]} if only else {})

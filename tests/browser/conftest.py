@@ -1,4 +1,4 @@
-"""One Chromium for a file of tests."""
+"""Browser fixtures: one Chromium per test module."""
 
 import os
 from collections.abc import Iterator
@@ -11,7 +11,7 @@ from tests.browser.chromium import CHROMIUM, Tabs, running_chromium
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    # Where nothing may be skipped, a missing browser is a missing install step and fails.
+    # With COLLEGIUM_NO_SKIPS, a missing browser is a setup error and must fail.
     if CHROMIUM is None and "COLLEGIUM_NO_SKIPS" not in os.environ:
         pytest.skip("Chromium is not installed (Debian's package chromium)")
     with running_chromium() as running:

@@ -1,4 +1,4 @@
-"""``make pictures``: a picture of every page of the made-up consortium, into ``docs/pictures``."""
+"""`make pictures`: save a screenshot of every showcase page to `docs/pictures`."""
 
 import hashlib
 import sys
@@ -32,7 +32,7 @@ def sources_digest() -> str:
 
 
 def take(folder: Path, *, is_complete: bool) -> None:
-    """With ``is_complete``, every page in every variant: to be looked at, and too many to be kept."""
+    """Save screenshots to `folder`. With `is_complete`, take every page in every variant, for review."""
     folder.mkdir(parents=True, exist_ok=True)
     with (
         tempfile.TemporaryDirectory() as scratch,

@@ -1,8 +1,7 @@
-"""A consortium's life as the chain would tell it, for tests of what users are shown.
+"""Scripted chain events for dashboard tests.
 
-Events go through the real indexer into a real database, calls into the real outbox; only the chain is a
-script.
-Time stands still between steps; ``Scenario.now_unix_s`` is the clock and the newest block's time.
+Events pass through the real indexer into a real database, and calls into the real outbox; only the
+chain is scripted. Time advances only with a step: the scenario is the clock, and sets block times.
 """
 
 import json
@@ -56,12 +55,12 @@ SIGNATURE = "0x" + "11" * 65
 
 
 def digest(name: str) -> str:
-    """A digest that belongs to a name."""
+    """Return a deterministic digest for a name."""
     return "0x" + sha256(name.encode()).hexdigest()
 
 
 def address(number: int) -> str:
-    """An address that ascends with its number."""
+    """Return a test address; higher numbers sort later."""
     return "0x" + f"{number:02d}" * 20
 
 
@@ -70,7 +69,7 @@ NAMES = {AARE: "Aare Clinics", BIRS: "Birs Hospitals", CASSARATE: "Cassarate Car
 PROPOSERS = (DOUBS, AARE, CASSARATE)
 VOTERS = (BIRS, DOUBS, AARE, CASSARATE)
 PROPOSED = (AARE, CASSARATE, DOUBS)
-"""Ascending: the order of scores."""
+"""The proposers sorted by address, which is the order of scores in a vote."""
 
 CONTRACT = address(99)
 DEPLOYMENT = Deployment(
@@ -128,7 +127,7 @@ HONEST = {
 }
 """Scores by voter, in the order of PROPOSED."""
 POISONED = {voter: (*scores[:2], -2_210_000) for voter, scores in HONEST.items()}
-"""The adapter of Doubs harms."""
+"""Scores for a round in which the proposal of Doubs is harmful."""
 WITHOUT_BIRS = {voter: scores for voter, scores in HONEST.items() if voter != BIRS}
 
 
@@ -140,7 +139,7 @@ class ScriptedChain:
     indexed: list[IndexedEvent] = field(default_factory=list)
 
     def add_block(self, timestamp_unix_s: int, happened: Sequence[events.Event]) -> None:
-        """One more block with these events."""
+        """Append a block with these events."""
         number = len(self.made)
         block = Block(number, digest(f"block {number}"), digest(f"block {number - 1}"), timestamp_unix_s)
         self.made.append(block)
@@ -166,16 +165,16 @@ class ScriptedChain:
         return [each for each in self.indexed if first_block <= each.block_number <= last_block]
 
     def is_due(self, task: int) -> bool:
-        """Not asked for here."""
+        """Not used by these tests."""
         raise NotImplementedError
 
     def seats(self, task: int) -> tuple[str, ...]:
-        """Not asked for here."""
+        """Not used by these tests."""
         raise NotImplementedError
 
 
 class Scenario:
-    """Tells what happens, step by step; every step is on the page when its method returns."""
+    """Drives a consortium step by step. Each step is indexed, and so visible, when its method returns."""
 
     def __init__(self, folder: Path, database_url: str | None = None) -> None:
         self.time_unix_s = START_UNIX_S
@@ -189,11 +188,11 @@ class Scenario:
         self._indexes = True
 
     def now_unix_s(self) -> int:
-        """The story's time: it is its own ``Clock``."""
+        """Return the scenario's time; the scenario serves as the hub's `Clock`."""
         return self.time_unix_s
 
     def happen(self, *happened: events.Event, after_s: int = 1) -> None:
-        """A block with these events, that many seconds later, indexed."""
+        """Advance time by `after_s`, then add and index a block with these events."""
         self.time_unix_s += after_s
         self.chain.add_block(self.time_unix_s, happened)
         if self._indexes:
@@ -208,7 +207,13 @@ class Scenario:
         self._indexer.run_once()
 
     def found(self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int) -> None:
-        """Four networks are admitted, the task is created, and these approve it; with a pool it has money."""
+        """Admit four networks and create the task.
+
+        Args:
+            approved: The nodes that approve the task.
+            pool: The task's budget in base units, or None for a task without payouts.
+            **changes: Overrides of the task's terms.
+        """
         terms = TERMS.model_copy(update={**changes, "gate": ZERO_ADDRESS if pool is None else CONTRACT})
         with self.database.write() as unit:
             for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
@@ -226,7 +231,7 @@ class Scenario:
                 self.happen(events.Funded(TASK, address(88), pool), *deposits)
 
     def seat_council(self) -> None:
-        """Three members, of whom two must sign."""
+        """Set up a council of three members with a threshold of two."""
         self.happen(events.CouncilChanged(settlement.sort_addresses(map(derive_address, MEMBER_KEYS)), 2))
 
     def approve(self, node: str) -> None:
@@ -234,7 +239,7 @@ class Scenario:
         self.happen(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
 
     def enter(self, number: int, phase: Phase, ttl_s: int = 0, after_s: int = 1) -> None:
-        """The round moves to a phase that may last so long."""
+        """Move round `number` to a phase whose deadline is `ttl_s` away."""
         deadline = self.time_unix_s + after_s + ttl_s if ttl_s else 0
         self.happen(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
 
@@ -250,7 +255,7 @@ class Scenario:
         self.enter(number, Phase.TRAINING, TERMS.training_s, after_s=0)
 
     def propose(self, number: int, node: str) -> None:
-        """One proposer's seal; the hub holds what is behind it."""
+        """Submit one proposer's sealed proposal, whose opening the hub holds."""
         adapter, report = digest(f"adapter {number} {node}"), sha256_digest(REPORT)
         message = Opening(
             node=node,
@@ -343,7 +348,7 @@ class Scenario:
         self.happen(events.Fined(TASK, number, node, Fault.UNREVEALED, FINE, until_unix_s), after_s=0)
 
     def spend(self, number: int, key: str, call: Call, gas: int) -> None:
-        """A mined transaction of the round."""
+        """Record a mined transaction for the round."""
         with self.database.write() as unit:
             intent = unit[OutboxRepository].add(f"{key} {number}", call, number, self.time_unix_s)
             unit[OutboxRepository].save(
@@ -369,7 +374,7 @@ class Scenario:
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
 
     def evaluate(self, number: int, correct: int | None, **changes: Any) -> None:
-        """A model is tested on 300 records; round 0 is the base model. The last stratum gets the least."""
+        """Record an evaluation on 300 records. Round 0 is the initial adapter; the last stratum does worst."""
         shares = () if correct is None else (correct // 4 if correct < 240 else 60,) * 3
         rest = (correct or 0) - sum(shares)
         counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
@@ -387,18 +392,18 @@ class Scenario:
 
 
 def visible_text(html: str) -> str:
-    """The text that a reader sees, with single spaces."""
+    """Return the text of an HTML fragment, with whitespace collapsed."""
     return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
 
 
 def open_session(story: Scenario, role: Role, node: str | None = None) -> str:
-    """The cookie of somebody who has signed in."""
+    """Open a session for a role and return its cookie value."""
     holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
     return SessionService(story.database, story).open(holder)
 
 
 def signed_in_client(story: Scenario, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
-    """A browser without scripts, in which somebody is signed in."""
+    """Return an HTTP client with a session for a role, and the headers of a browser."""
     headers = {"origin": "http://hub.test", "accept": "text/html"}
     client = TestClient(app, base_url="http://hub.test", headers=headers)
     client.cookies.set("collegium_session", open_session(story, role, node))
@@ -406,6 +411,6 @@ def signed_in_client(story: Scenario, app: FastAPI, role: Role, node: str | None
 
 
 def create_test_app(story: Scenario, outlet: WebhookConfig | None = None, **options: Any) -> FastAPI:
-    """The hub's real application over the story's records."""
+    """Create the hub's real application on the scenario's database."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
     return create_app(story.database, story.artifacts, DEPLOYMENT, story, outlet, chosen)

@@ -1,4 +1,4 @@
-"""A made-up consortium in the middle of its work, with something on every page; and the list of the pages."""
+"""A synthetic consortium with content on every dashboard page, and the list of those pages."""
 
 from contextlib import nullcontext
 from dataclasses import dataclass
@@ -55,7 +55,7 @@ ADMIN = Principal("office (passkey)", "admin", 1 << 40)
 
 @dataclass(frozen=True)
 class ShowcasePage:
-    """A page, and who looks at it; an operator is that of Birs."""
+    """A page and the role that views it. The operator role belongs to the Birs network."""
 
     name: str
     path: str
@@ -102,19 +102,19 @@ PAGES = (
 
 
 def operator_principal(node: str) -> Principal:
-    """Who speaks for a network."""
+    """Return the principal of a network's operator."""
     return Principal(f"{NAMES.get(node, node).split()[0].lower()}-operations", "operator", 1 << 40, node)
 
 
 def audit_context(
     who: Principal, operation: str, task: int | None = None, node: str | None = None
 ) -> AuditContext:
-    """What the audit log says of the next change."""
+    """Return the audit context that attributes an operation to a principal."""
     return AuditContext(lambda: AuditAction(operation, "none", task, None, node), who.name, who.role)
 
 
 def report_status(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
-    """A network says how its two hospitals are."""
+    """Report the status of a network's two hospitals; `problem` applies to the second."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
         {"name": f"{name} General", "shares_summary": True},
@@ -127,7 +127,7 @@ def report_status(services: Services, node: str, problem: str | None = None, day
 
 
 def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes = NEWCOMER_KEY) -> Enrolment:
-    """A network is invited, and asks to join."""
+    """Invite a network and submit its enrolment."""
     with audit_as(audit_context(ADMIN, "invite_network")):
         secret = services[EnrolmentService].invite(ADMIN, name, 9, DAY_S).secret
     node = derive_address(key)
@@ -144,7 +144,7 @@ def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes
 
 
 def add_task_template(story: Scenario, spec: TaskSpec = SPEC) -> None:
-    """A spec's base model is on task_template."""
+    """Register a spec as a task template."""
     with story.database.write() as unit:
         unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
             spec
@@ -152,13 +152,13 @@ def add_task_template(story: Scenario, spec: TaskSpec = SPEC) -> None:
 
 
 def populate_showcase(story: Scenario, app: FastAPI) -> str:
-    """All of it; the digest of the order that waits."""
+    """Create all showcase data, and return the digest of the pending governance action."""
     services: Services = app.state.services
     story.found(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
     add_task_template(story)
     story.evaluate(0, 17)
     for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
-        # The round that is shown step by step, so that each network has a time of its own.
+        # Index round 2 step by step, so that its timeline shows a different time for each network.
         with nullcontext() if number == 2 else story.at_once():
             story.train(number)
             story.vote(number, scores)

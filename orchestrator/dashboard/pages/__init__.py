@@ -1,1 +1,1 @@
-"""The routes of the pages, by subject. Each reads what its template shows, or hands a form to a service."""
+"""Page routes by subject. Each loads the data for its template, or passes a form to a service."""

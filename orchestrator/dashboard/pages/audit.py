@@ -1,4 +1,4 @@
-"""The audit log: is it consortium, and who did what?"""
+"""Audit log pages: search, integrity status and export."""
 
 from datetime import UTC, date, datetime, time
 from typing import Annotated, Literal
@@ -28,7 +28,7 @@ _EMPTY_IS_NONE = BeforeValidator(lambda value: value.strip() or None if isinstan
 
 
 class AuditSearch(BaseModel):
-    """The page's filters, as its form sends them. Days are UTC's, and both belong to the period."""
+    """The audit page's filters. `since` and `until` are inclusive dates in UTC."""
 
     text: Annotated[_Text | None, _EMPTY_IS_NONE] = None
     role: Annotated[_Text | None, _EMPTY_IS_NONE] = None
@@ -42,9 +42,9 @@ class AuditSearch(BaseModel):
 
 @router.get("", name="list_audit_rows")
 def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> Response:
-    """Newest first. A word is also looked for in what the page calls an operation, a node or a task."""
-    words, text = get_request_translator(ctx.request), (search.text or "").lower()
-    named = (each.removeprefix("operation-") for each in words.ids if text and each.startswith("operation-"))
+    """List entries, newest first. The keyword also matches the names of operations, networks and tasks."""
+    t, text = get_request_translator(ctx.request), (search.text or "").lower()
+    named = (each.removeprefix("operation-") for each in t.ids if text and each.startswith("operation-"))
     state = ctx.services[AuditSelfCheck].state()
     with ctx.read_consortium() as consortium:
         nodes, tasks = consortium.nodes.values(), consortium.tasks.values()
@@ -52,7 +52,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
             **search.model_dump(exclude={"since", "until", "before"}),
             since_unix_s=_day_start_unix_s(search.since) if search.since else None,
             until_unix_s=_day_start_unix_s(search.until) + DAY_S if search.until else None,
-            matching_operations=tuple(each for each in named if text in words(f"operation-{each}").lower()),
+            matching_operations=tuple(each for each in named if text in t(f"operation-{each}").lower()),
             matching_nodes=tuple(each.node for each in nodes if text in (each.name or "").lower()),
             matching_tasks=tuple(each.task for each in tasks if text in (each.name or "").lower()),
             is_newest_first=True,
@@ -63,7 +63,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
 
 @form_route(router, "/check", "verify_audit_log")
 def verify_again(ctx: PageContextDep) -> Response:
-    """Have the worker begin anew."""
+    """Restart the worker's integrity check from the first entry."""
 
     def perform() -> str:
         ctx.services[AuditSelfCheck].restart()
@@ -74,7 +74,7 @@ def verify_again(ctx: PageContextDep) -> Response:
 
 @router.get("/log.jsonl", name="export_audit_log")
 def export(ctx: PageContextDep) -> Response:
-    """What `collegium audit verify` reads."""
+    """Download the log in the format that `collegium audit verify` reads."""
     return stream_download(
         ctx.request, ctx.session, ctx.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
     )

@@ -1,4 +1,4 @@
-"""The council's orders: prepared here, and signed by its members at their own desks."""
+"""Governance action pages. Actions are drafted here; council members sign them on their own machines."""
 
 from typing import Annotated
 
@@ -19,13 +19,13 @@ _ROWS = 25
 
 
 def get_action_path(digest: str | None) -> str:
-    """Where an order is shown; without one, nothing was left to order."""
+    """Return the path of a governance action's page, or of the network list if no action was needed."""
     return "/networks" if digest is None else f"/council/{digest}"
 
 
 @router.get("", name="list_actions")
 def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 << 63)] = 0) -> Response:
-    """What waits for signatures, and what was ordered."""
+    """List governance actions with their status and signatures."""
     with ctx.read_consortium() as consortium:
         page = load_actions(consortium.unit, ctx.services.clock, (before,) if before else None, _ROWS, None)
         return ctx.render(
@@ -35,7 +35,7 @@ def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 <<
 
 @router.get("/{digest}", name="get_action")
 def show_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
-    """An order in plain words, who has signed, and how to sign."""
+    """Show a governance action, its signatures and instructions for signing it."""
     action = ctx.services[GovernanceActionService].get(digest)
     with ctx.read_consortium() as consortium:
         return ctx.render("council/action", consortium=consortium, action=action)
@@ -43,7 +43,7 @@ def show_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
 
 @router.get("/{digest}/action.json", name="get_action")
 def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
-    """The file that `collegium council sign` takes."""
+    """Download the action file for `collegium council sign`."""
     file = ctx.services[GovernanceActionService].get(digest).file.to_json()
     return Response(
         file,
@@ -54,7 +54,7 @@ def download_action(digest: ActionInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/{digest}/signatures", "submit_action")
 def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
-    """Take the signatures of a file."""
+    """Add the signatures from an uploaded action file."""
 
     def submit() -> str:
         file = GovernanceActionFile.parse(ctx.form.get("file", ""))
@@ -69,7 +69,7 @@ def submit_signatures(digest: ActionInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/{digest}/discard", "discard_action")
 def discard(digest: ActionInPath, ctx: PageContextDep) -> Response:
-    """Have the hub forget an order."""
+    """Discard a governance action that has not been executed."""
 
     def perform() -> str:
         ctx.services[GovernanceActionService].discard(digest)

@@ -1,4 +1,4 @@
-"""A new task, step by step. The draft travels in the form, so the hub keeps nothing until the last step."""
+"""The new-task wizard. The draft is kept in a hidden form field; nothing is stored until the last step."""
 
 from typing import Annotated, Any
 
@@ -30,7 +30,7 @@ STEPS = {
     "networks": ("requested_nodes",),
     "terms": (),
 }
-"""The fields of ``TaskDraft`` that each step has."""
+"""The wizard's steps in order, each with the `TaskDraft` fields that it edits."""
 _NAMES = list(STEPS)
 _KIND_SPECIFIC_FIELDS = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
 _VALUES = TypeAdapter(dict[str, Any])
@@ -43,7 +43,10 @@ def draft_task(
     like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,
     start_from: Digest | None = None,
 ) -> Response:
-    """With ``like``, the draft begins as that task; with ``start_from`` it goes on from that model."""
+    """Show or process one step of the wizard.
+
+    `like` prefills the draft from an existing task. `start_from` selects the model to continue from.
+    """
     drafts = ctx.services[DraftService]
     if ctx.request.method == "GET":
         begun = (
@@ -56,7 +59,7 @@ def draft_task(
         step, go = ctx.form.get("step", ""), ctx.form.get("go", "next")
         values = _merge_step(ctx, step)
     draft, preview = _preview(drafts, values)
-    if step == "networks" and not values["requested_nodes"]:  # to the API, nobody means everybody
+    if step == "networks" and not values["requested_nodes"]:  # the API would read this as all networks
         preview = DraftPreview(
             fault=DraftProblem(
                 field="requested_nodes", code="too_few_groups", detail="select at least one network"
@@ -89,7 +92,7 @@ def draft_task(
 
 
 def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
-    """What the earlier steps said, and what this one says. Raises UnprocessableError."""
+    """Merge this step's fields into the submitted draft. Raises `UnprocessableError` if it is malformed."""
     try:
         values, fields = _VALUES.validate_json(ctx.form.get("draft", "")), STEPS[step]
     except (ValueError, KeyError) as error:
@@ -112,7 +115,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
 
 
 def _preview(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
-    # What belongs to the other kind of records stays in the form, for who changes their mind.
+    # Fields of the other task type stay in the form, in case the user switches back, but are not validated.
     unused = [
         name for kind, own in _KIND_SPECIFIC_FIELDS.items() if kind != values.get("kind") for name in own
     ]

@@ -1,4 +1,4 @@
-"""Models: which is best, better where and worse where; one's card, and its files."""
+"""Model pages: list, comparison, model card and downloads."""
 
 from typing import Annotated, Literal
 
@@ -26,7 +26,7 @@ _Number = Annotated[int, Query(ge=0, lt=1 << 32)]
 def show_models(
     ctx: PageContextDep, task: _Number = 0, after_task: _Number = 0, after_round: _Number = 0
 ) -> Response:
-    """Newest first; of one task, or of all."""
+    """List models, newest first, optionally for one task."""
     with ctx.read_consortium() as consortium:
         page = list_newest_models(
             consortium.unit, task or None, (after_task, after_round) if after_task else None, _ROWS
@@ -42,7 +42,7 @@ def show_models(
 
 @router.get("/models/compare", name="get_model_comparison")
 def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length=_ROWS)] = []) -> Response:  # noqa: B006
-    """Two models, the older one first; or one, after its task's initial adapter."""
+    """Compare two models, or one model with its task's initial adapter."""
     with ctx.read_consortium() as consortium:
         chosen = set(model)
         pair = load_models(consortium.unit, chosen) if len(chosen) in (1, 2) else []
@@ -55,7 +55,7 @@ def compare(ctx: PageContextDep, model: Annotated[list[Digest], Query(max_length
 
 @router.get("/models/{digest}", name="get_model")
 def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
-    """A model's card, to be read or printed."""
+    """Show a printable model card."""
     with ctx.read_consortium() as consortium:
         card = build_model_card(consortium.unit, ctx.services[ArtifactService].store, digest)
         return ctx.render(
@@ -72,7 +72,7 @@ def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
 def download_file(
     digest: Digest, name: Literal["adapter.safetensors", "task.json"], ctx: PageContextDep
 ) -> Response:
-    """An artifact that the chain has made public, under the name that `collegium local` expects."""
+    """Download a published artifact under the file name that `collegium local` expects."""
     artifacts = ctx.services[ArtifactService]
     size_bytes = artifacts.size_bytes(digest, ctx.session)
     file = stream_download(

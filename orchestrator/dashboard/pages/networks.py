@@ -1,4 +1,4 @@
-"""Networks: who takes part and how they are; inviting, admitting and dismissing one."""
+"""Network pages: membership, health, invites, enrolments and dismissals."""
 
 from typing import Annotated
 
@@ -31,9 +31,9 @@ _RESULTS = 10
 
 @router.get("/networks", name="list_nodes")
 def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100)] = "") -> Response:
-    """Can all take part?"""
+    """List networks with their health, and pending enrolments."""
     with ctx.read_consortium() as consortium:
-        heard = load_statuses(consortium.unit, ctx.session.node) if ctx.may("list_sites") else {}
+        statuses = load_statuses(consortium.unit, ctx.session.node) if ctx.may("list_sites") else {}
         pending = select(EnrolmentRecord).filter_by(status="pending").order_by(EnrolmentRecord.id)
         enrolments = consortium.unit.scalars(pending).all() if ctx.may("list_enrolments") else ()
         return ctx.render(
@@ -42,9 +42,10 @@ def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100
             displayed=[
                 each for each in consortium.nodes.values() if name.strip().lower() in str(each.name).lower()
             ],
-            statuses=heard,
+            statuses=statuses,
             problems={
-                node: find_network_problems(node, each, consortium.now_unix_s) for node, each in heard.items()
+                node: find_network_problems(node, each, consortium.now_unix_s)
+                for node, each in statuses.items()
             },
             pending=list(map(EnrolmentResponse.model_validate, enrolments)),
         )
@@ -52,7 +53,7 @@ def show_networks(ctx: PageContextDep, name: Annotated[str, Query(max_length=100
 
 @form_route(router, "/networks/invite", "invite_network")
 def invite(ctx: PageContextDep) -> Response:
-    """Make the file that lets one network ask."""
+    """Create an invite file that lets one network enrol."""
     options = ctx.services[AppOptions]
 
     def make() -> Response:
@@ -74,7 +75,7 @@ def invite(ctx: PageContextDep) -> Response:
 
 @router.get("/networks/{node}", name="get_node")
 def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
-    """One network. Its hospitals are for the consortium's users, and for its own operators."""
+    """Show a network. Its sites, egress and withdrawals are hidden from other networks' operators."""
     can_see_details = ctx.session.node in (None, node)
     with ctx.read_consortium() as consortium:
         unit = consortium.unit
@@ -100,7 +101,7 @@ def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/networks/{node}/dismiss", "end_enrolment")
 def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Draft the order; with it ends the enrolment, if the network came by one."""
+    """Draft a network's dismissal, and end its enrolment if it has one."""
     with ctx.read_consortium() as consortium:
         require_node(consortium.unit, node)
         enrolment = consortium.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
@@ -118,26 +119,26 @@ def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
 
 @router.get("/enrolments/{enrolment}", name="get_enrolment")
 def show_enrolment(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Is it really them? The check number stands nowhere on this page: it has to be heard."""
+    """Show an enrolment. The check number is never displayed: the admin must get it by phone."""
     return ctx.render("networks/enrolment", enrolment=ctx.services[EnrolmentService].get(enrolment))
 
 
 @router.post("/enrolments/{enrolment}", name="approve_enrolment")
 def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Compare the six groups, and draft the admission."""
+    """Verify the check number and draft the network's admission."""
     service = ctx.services[EnrolmentService]
-    # Each as long as it should be, so that one which is too short does not shift the others.
-    heard = "".join(group.strip().ljust(5, "?")[:5] for group in ctx.form.getlist("group"))
+    # Pad each group to five characters, so that a short one does not shift the others.
+    check_number = "".join(group.strip().ljust(5, "?")[:5] for group in ctx.form.getlist("group"))
     return ctx.handle_form(
         "networks/enrolment",
-        lambda: get_action_path(service.approve(enrolment, heard).action),
+        lambda: get_action_path(service.approve(enrolment, check_number).action),
         enrolment=service.get(enrolment),
     )
 
 
 @form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
 def refuse(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Say no, and why."""
+    """Refuse an enrolment, with a reason."""
     service, back = ctx.services[EnrolmentService], f"/enrolments/{enrolment}"
 
     def perform() -> str:

@@ -1,4 +1,4 @@
-"""The first page, and the ledger."""
+"""The overview and ledger pages."""
 
 from typing import Annotated, Literal
 
@@ -34,7 +34,7 @@ _ACTIVITY_EVENTS = (
 
 @router.get("/", name="get_overview")
 def show_overview(ctx: PageContextDep) -> Response:
-    """What needs me, what happens if nobody decides, and what is degraded."""
+    """Show pending decisions, problems, active tasks and recent activity."""
     if missing := missing_vendor_files():
         raise UnavailableError(
             f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"
@@ -59,7 +59,7 @@ def show_ledger(
     before: Annotated[int, Query(ge=2, lt=1 << 63)] = NEWEST,
     status: IntentStatus | Literal[""] = "",
 ) -> Response:
-    """Who earned what, the newest faults, and what the hub has recorded."""
+    """Show points and payouts by network, recent faults, and the hub's transactions."""
     with ctx.read_consortium() as consortium:
         found = consortium.unit[OutboxRepository].newest_before(
             before, _ROWS + 1, status=status or None, task=None

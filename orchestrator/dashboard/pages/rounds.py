@@ -1,4 +1,4 @@
-"""A round: did it help, and why was an update refused? A fault, and what becomes of it."""
+"""Round and fault pages."""
 
 from typing import Literal
 
@@ -32,7 +32,7 @@ _SUBMISSION_EVENTS = ("round.proposed", "round.committed", "round.attested")
 
 @router.get("", name="get_round")
 def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
-    """One round."""
+    """Show a round's proposals, votes, timeline and points."""
     store = ctx.services[ArtifactService].store
     with ctx.read_consortium() as consortium:
         unit, found = consortium.unit, consortium.task(task)
@@ -56,7 +56,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
 
 @form_route(router, "/void", "draft_action")
 def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
-    """Draft the order that takes a round's points back."""
+    """Draft a governance action that voids a round's points."""
     return _draft_action(ctx, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 
@@ -64,7 +64,7 @@ def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Re
 def show_fault(
     task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep
 ) -> Response:
-    """Did the network have a good reason?"""
+    """Show a network's fault in a round, with its fine, explanation and ruling."""
     with ctx.read_consortium() as consortium:
         unit = consortium.unit
         state = require_round(unit, task, round_number)
@@ -89,19 +89,19 @@ def show_fault(
 
 @form_route(router, "/faults/{node}/waiver", "draft_action")
 def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Draft the order that gives a fine back."""
+    """Draft a governance action that waives a fine."""
     return _draft_action(ctx, "waive", Waive(task=task, round=round_number, node=node), name=_name(ctx, node))
 
 
 @form_route(router, "/faults/{node}/ruling", "uphold_fault")
 def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """The admin says why the fault stands."""
+    """Record the admin's reason for upholding a fault."""
     return _comment(ctx, "upheld", (task, round_number, node))
 
 
 @form_route(router, "/faults/{node}/explanation", "explain_fault")
 def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """The network says what kept it."""
+    """Record a network's explanation of its fault."""
     return _comment(ctx, "explained", (task, round_number, node))
 
 

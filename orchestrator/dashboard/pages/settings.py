@@ -1,4 +1,4 @@
-"""Who may perform what: users, access for programs, messages to other systems; one's own passkeys."""
+"""Settings pages: users, API tokens, webhooks, and the signed-in user's passkeys."""
 
 from collections.abc import Callable
 from typing import Annotated
@@ -31,7 +31,7 @@ _ROWS = 50
 
 @router.get(_USERS, name="list_users")
 def show_users(ctx: PageContextDep, after: After = 0) -> Response:
-    """Who can sign in, and which group of the identity provider gives which role."""
+    """List users, and the mapping from identity provider groups to roles."""
     page, options = ctx.services[UserService].list((after,), _ROWS), ctx.services[AppOptions]
     groups = () if options.identity_provider is None else options.roles.grants
     with ctx.read_consortium() as consortium:
@@ -43,7 +43,7 @@ def show_users(ctx: PageContextDep, after: After = 0) -> Response:
 
 @form_route(router, _USERS + "/new", "create_user")
 def create_user(ctx: PageContextDep) -> Response:
-    """Add somebody, and show the link that they need."""
+    """Add a user and show their one-time sign-in link."""
     _require_fresh(ctx)
 
     def add() -> Response:
@@ -57,7 +57,7 @@ def create_user(ctx: PageContextDep) -> Response:
 
 @form_route(router, _USERS + "/{user}/link", "create_user_link")
 def create_user_link(user: Number, ctx: PageContextDep) -> Response:
-    """For somebody who has lost a passkey."""
+    """Create a new sign-in link, for example for a user who has lost a passkey."""
     _require_fresh(ctx)
     found = ctx.services[UserService].get(user)
     return ctx.confirm("link", _USERS, lambda: _link_page(ctx, found), name=found.name)
@@ -65,7 +65,7 @@ def create_user_link(user: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, _USERS + "/{user}/removal", "delete_user")
 def delete_user(user: Number, ctx: PageContextDep) -> Response:
-    """And sign them out."""
+    """Remove a user and revoke their sessions and credentials."""
     users = ctx.services[UserService]
     return _confirm_and_return(
         ctx,
@@ -78,7 +78,7 @@ def delete_user(user: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, _USERS + "/{user}/passkeys/{passkey}/removal", "remove_passkey")
 def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Response:
-    """One's own, or as an admin anybody's."""
+    """Remove a passkey. Users may remove their own; admins may remove anyone's."""
     users, back = ctx.services[UserService], "/account" if ctx.session.user == user else _USERS
     return _confirm_and_return(
         ctx, "remove-passkey", back, lambda: users.remove_passkey(ctx.session, user, passkey)
@@ -87,19 +87,19 @@ def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Respon
 
 @router.get("/account", name="open_dashboard")
 def show_account(ctx: PageContextDep) -> Response:
-    """Who one is here, and one's passkeys."""
+    """Show the signed-in user's role and passkeys."""
     return ctx.render("settings/account", **_account(ctx))
 
 
 @router.get("/account/passkey", name="add_passkey")
 def begin_passkey(ctx: PageContextDep) -> Response:
-    """What the browser makes a passkey with."""
+    """Return the WebAuthn registration options for a new passkey."""
     return JSONResponse(get_passkey_service(ctx.services).begin_adding(ctx.session))
 
 
 @router.post("/account/passkey", name="add_passkey")
 def add_passkey(ctx: PageContextDep) -> Response:
-    """Keep what it has made."""
+    """Verify and store a newly registered passkey."""
 
     def add() -> str:
         name = "".join(filter(str.isprintable, ctx.form.get("name", ""))).strip()[:100]
@@ -111,7 +111,7 @@ def add_passkey(ctx: PageContextDep) -> Response:
 
 @router.get(_TOKENS, name="list_tokens")
 def show_tokens(ctx: PageContextDep, after: After = 0) -> Response:
-    """The tokens."""
+    """List manually created API tokens."""
     page = ctx.services[TokenService].list(ctx.session, (after,), _ROWS, only_manual=True)
     with ctx.read_consortium() as consortium:
         return ctx.render("settings/tokens", consortium=consortium, page=page)
@@ -119,7 +119,7 @@ def show_tokens(ctx: PageContextDep, after: After = 0) -> Response:
 
 @form_route(router, _TOKENS + "/new", "create_token")
 def create_token(ctx: PageContextDep) -> Response:
-    """And show its secret, once."""
+    """Create an API token and show its secret once."""
     _require_fresh(ctx)
 
     def make() -> Response:
@@ -133,7 +133,7 @@ def create_token(ctx: PageContextDep) -> Response:
 
 @form_route(router, _TOKENS + "/{token}/rotation", "rotate_token")
 def rotate_token(token: Number, ctx: PageContextDep) -> Response:
-    """A new secret in place of the old one."""
+    """Replace an API token's secret and show the new one once."""
     _require_fresh(ctx)
     return ctx.confirm(
         "rotate", _TOKENS, lambda: _secret_page(ctx, ctx.services[TokenService].rotate(ctx.session, token))
@@ -142,7 +142,7 @@ def rotate_token(token: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, _TOKENS + "/{token}/removal", "revoke_token")
 def revoke_token(token: Number, ctx: PageContextDep) -> Response:
-    """At once."""
+    """Revoke an API token immediately."""
     return _confirm_and_return(
         ctx, "revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token)
     )
@@ -150,13 +150,13 @@ def revoke_token(token: Number, ctx: PageContextDep) -> Response:
 
 @router.get(_WEBHOOKS, name="list_webhooks")
 def show_webhooks(ctx: PageContextDep) -> Response:
-    """The webhooks, each with its newest delivery."""
+    """List webhooks, each with its latest delivery."""
     return ctx.render("settings/webhooks", webhooks=ctx.services[WebhookService].with_newest_deliveries())
 
 
 @form_route(router, _WEBHOOKS + "/new", "create_webhook")
 def create_webhook(ctx: PageContextDep) -> Response:
-    """And show its secret, once."""
+    """Create a webhook and show its signing secret once."""
 
     def make() -> Response:
         request = ctx.parse_form(WebhookRequest, kinds=ctx.form.get("kinds", "").split())
@@ -168,7 +168,7 @@ def create_webhook(ctx: PageContextDep) -> Response:
 
 @form_route(router, _WEBHOOKS + "/{webhook}/test", "send_test_event")
 def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
-    """A message that says that it is only a try."""
+    """Send a test event to a webhook."""
     return _confirm_and_return(
         ctx, "test-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].send_test_event(webhook)
     )
@@ -176,14 +176,14 @@ def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, _WEBHOOKS + "/{webhook}/removal", "delete_webhook")
 def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
-    """Tell it nothing more."""
+    """Remove a webhook and discard its pending deliveries."""
     return _confirm_and_return(
         ctx, "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(webhook)
     )
 
 
 def _require_fresh(ctx: PageContext) -> None:
-    """Before anything is typed; the services ask again."""
+    """Require a recent sign-in before the form is shown. The services check it again."""
     require_fresh(ctx.session, ctx.services.clock.now_unix_s())
 
 
@@ -208,7 +208,7 @@ def _confirm_and_return(
 
 
 def _role(ctx: PageContext) -> dict[str, str | None]:
-    """One choice names both, as in the setting ``oidc_roles``: ``auditor``, or ``operator:0x…``."""
+    """Split the form's role, written as in the `oidc_roles` setting: `auditor` or `operator:0x…`."""
     role, _, node = ctx.form.get("role", "").partition(":")
     return {"role": role, "node": node or None}
 

@@ -1,4 +1,4 @@
-"""Tasks: what runs, what waits, and what a network is asked for; a task's papers."""
+"""Task pages: list, details, approval, lifecycle actions and compliance reports."""
 
 from collections.abc import Sequence
 from typing import Annotated, Any
@@ -44,7 +44,7 @@ _ROWS = 20
 def show_tasks(
     ctx: PageContextDep, stage: Annotated[str, Query(max_length=20)] = "", before: Before = NEWEST
 ) -> Response:
-    """What runs, and what waits."""
+    """List tasks, newest first, optionally filtered by stage."""
     with ctx.read_consortium() as consortium:
         found = [
             each
@@ -64,7 +64,7 @@ def show_tasks(
 
 @router.get("/tasks/{task}", name="get_task")
 def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) -> Response:
-    """One task, with its newest rounds or those before a number."""
+    """Show a task with its latest rounds, or with the rounds before number `before`."""
     with ctx.read_consortium() as consortium:
         unit, found = consortium.unit, consortium.task(task)
         last = min(found.rounds_requested, before - 1)
@@ -89,25 +89,25 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
 
 @form_route(router, "/tasks/{task}/pause", "pause_task")
 def pause(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """Draft the order."""
+    """Draft a governance action that pauses the task."""
     return _draft_action(ctx, Pause(task=task))
 
 
 @form_route(router, "/tasks/{task}/unpause", "unpause_task")
 def unpause(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """Draft the order."""
+    """Draft a governance action that unpauses the task."""
     return _draft_action(ctx, Unpause(task=task))
 
 
 @form_route(router, "/tasks/{task}/cancel", "cancel_task")
 def cancel(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """Draft the order."""
+    """Draft a governance action that cancels the task."""
     return _draft_action(ctx, Cancel(task=task))
 
 
 @form_route(router, "/tasks/{task}/approval", "decline_task")
 def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """What a task would perform with a network's records. Its own key approves; here it can say no."""
+    """Let an operator review or decline a task. Approving needs the node's key and is done in the CLI."""
     node = ctx.session.node
     assert node is not None, "this operation is restricted to operators"
 
@@ -125,7 +125,7 @@ def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
 
 @router.get("/tasks/{task}/processing-record", name="get_processing_record")
 def show_processing_record(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """The record of processing activities, to be printed."""
+    """Show the printable record of processing activities (GDPR Article 30)."""
     store, options = ctx.services[ArtifactService].store, ctx.services[AppOptions]
     with ctx.read_consortium() as consortium:
         return ctx.render(
@@ -140,13 +140,16 @@ def show_processing_record(task: TaskInPath, ctx: PageContextDep) -> Response:
 
 @router.get("/tasks/{task}/evidence.zip", name="export_evidence")
 def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """What ``collegium verify --bundle`` checks."""
+    """Download the evidence bundle for `collegium verify --bundle`."""
     chunks = ctx.services[EvidenceService].bundle(task)
     return stream_download(ctx.request, ctx.session, chunks, f"evidence-task-{task}.zip", MEDIA_TYPE)
 
 
 def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
-    """A task's ``spec`` and the parts of its ``example``. One that was ordered past the hub may have none."""
+    """Return the template variables `spec` and `example` for a task.
+
+    `spec` is None if the hub lacks a valid spec, as for a task that was created directly on chain.
+    """
     spec: TaskSpec | None
     try:
         spec = load_spec(ctx.services[ArtifactService].store, task.spec_digest)
@@ -156,14 +159,14 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
 
 
 def load_accuracy_curve(consortium: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
-    """By round, the evaluations of a task's own models that can be compared with the newest one's."""
+    """Return a task's evaluations by round, limited to those comparable with the latest one."""
     return consortium.unit[EvaluationRepository].curves([task])[task.task]
 
 
 def load_accuracy_endpoints(
     consortium: Consortium, tasks: Sequence[TaskResponse]
 ) -> dict[int, list[EvaluationResponse]]:
-    """By task, the first and the last of its curve."""
+    """Return the first and last evaluation of each task's accuracy curve, keyed by task number."""
     curves = consortium.unit[EvaluationRepository].curves(tasks, first_and_last_only=True)
     return {task: list(points.values()) for task, points in curves.items()}
 

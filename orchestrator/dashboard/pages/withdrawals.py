@@ -1,4 +1,4 @@
-"""Withdrawals of consent: a network declares one, the admin says what was done."""
+"""Consent withdrawal pages: an operator reports a withdrawal, and an admin records the remedy."""
 
 from typing import Annotated
 
@@ -17,14 +17,14 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 @form_route(router, "/new", "report_withdrawal")
 def report_withdrawal(ctx: PageContextDep) -> Response:
-    """With the figures that `collegium hospital withdraw` has printed."""
+    """Report a withdrawal with the values that `collegium hospital withdraw` printed."""
     node = ctx.session.node
     assert node is not None, "this operation is restricted to operators"
 
     def perform() -> str:
-        said = ctx.parse_form(WithdrawalRequest).model_dump()
-        ctx.request.state.about["task"] = said["task"]
-        return f"/withdrawals/{ctx.services[WithdrawalService].report(ctx.session, node, **said).id}"
+        fields = ctx.parse_form(WithdrawalRequest).model_dump()
+        ctx.request.state.about["task"] = fields["task"]
+        return f"/withdrawals/{ctx.services[WithdrawalService].report(ctx.session, node, **fields).id}"
 
     with ctx.read_consortium() as consortium:
         tasks = [each for each in consortium.tasks.values() if each.rounds_requested]
@@ -33,7 +33,7 @@ def report_withdrawal(ctx: PageContextDep) -> Response:
 
 @router.get("/{number}", name="get_withdrawal")
 def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
-    """Which models follow from the records, and what was done."""
+    """Show the models that a withdrawal affects, and its remedy."""
     with ctx.read_consortium() as consortium:
         found = load_withdrawal(consortium.unit, number, ctx.session.node)
         return ctx.render("withdrawals/withdrawal", consortium=consortium, withdrawal=found)
@@ -41,7 +41,7 @@ def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/{number}/remedy", "record_remedy")
 def record_remedy(number: Number, ctx: PageContextDep) -> Response:
-    """The admin's word."""
+    """Record how the consortium responded to a withdrawal."""
 
     def perform() -> str:
         ctx.services[WithdrawalService].record_remedy(number, **ctx.parse_form(RemedyRequest).model_dump())
