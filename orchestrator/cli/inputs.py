@@ -114,10 +114,7 @@ def _open_payer(
     rpc_url: RpcUrlOption, deployment: DeploymentOption, key_file: PayerOption
 ) -> Iterator["Payer"]:
     """Yield the paying account, and translate chain errors raised in the block."""
-    try:
-        from orchestrator.governance.council.payer import Payer
-    except ModuleNotFoundError as error:
-        raise bad_input(f"sending a transaction needs {error.name}; install `collegium[council]`") from error
+    from orchestrator.governance.council.payer import Payer
 
     with translate_chain_errors():
         yield Payer(rpc_url, read_deployment_file(deployment), read_private_key(key_file))
