@@ -22,7 +22,7 @@ MakeWatch = Callable[[int], ProcessMonitor]
 class GuardedTree:
     """As much of a process tree as the watch looks at."""
 
-    guarded = True
+    has_watchdog = True
 
 
 class RunningSimulator:
