@@ -93,7 +93,7 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
 def test_a_batch_of_long_signatures_is_one_that_nodes_take(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Rpc, "estimates", lambda _, calls: [75_000 for _ in calls])
+    monkeypatch.setattr(Rpc, "estimate_gas", lambda _, calls: [75_000 for _ in calls])
     commit = Commit(
         node="0x" + "11" * 20, task=1, round=1, context="0x" + "22" * 16, commitment="0x" + "33" * 32
     )
@@ -158,7 +158,7 @@ def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytes
         asked.extend(method for method, _ in requests)
         return answer(endpoint, requests, timeout_s)
 
-    monkeypatch.setattr(Endpoint, "answer", noted)
+    monkeypatch.setattr(Endpoint, "send", noted)
     batch = world.lane.sign_batch([*signed, RelayCommit(signed[0].message, signed[1].signature)], 0)
     assert (batch.taken, batch.refused) == (tuple(range(len(signed))), {len(signed): "WrongSignature"})
     assert (asked.count("eth_estimateGas"), asked.count("eth_call")) == (1, len(signed))
