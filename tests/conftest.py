@@ -1,4 +1,4 @@
-"""What tests of every cost share: databases of the orchestrator's records, the dashboard's story, hosts."""
+"""What tests of every cost share: databases of the orchestrator's records, the dashboard's scenario, hosts."""
 
 import gc
 import os
@@ -161,10 +161,10 @@ def namespaces() -> None:
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Iterator["Scenario"]:
-    """What a dashboard shows, told step by step."""
+def scenario(tmp_path: Path) -> Iterator["Scenario"]:
+    """A scripted consortium for dashboard tests."""
     from tests.support.dashboard_scenario import Scenario
 
-    story = Scenario(tmp_path)
-    yield story
-    story.database.close()
+    scenario = Scenario(tmp_path)
+    yield scenario
+    scenario.database.close()

@@ -50,21 +50,21 @@ AT_SCALE = (
 def run() -> list[Row]:
     """The rows of ``pages``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
-        story = Scenario(Path(folder))
-        app = create_test_app(story)
-        action = populate_showcase(story, app)
-        _grow(story, app.state.services)
+        scenario = Scenario(Path(folder))
+        app = create_test_app(scenario)
+        action = populate_showcase(scenario, app)
+        _grow(scenario, app.state.services)
         counts, times_ms = {}, {}
         for shown in (*PAGES, *AT_SCALE):
             path = shown.path.format(action=action)
             with signed_in_client(
-                story, app, shown.role, BIRS if shown.role == "operator" else None
+                scenario, app, shown.role, BIRS if shown.role == "operator" else None
             ) as browser:
-                with statements(story.database) as sent:
+                with statements(scenario.database) as sent:
                     browser.get(path).raise_for_status()
                 counts[shown.name] = sum(each.text != "BEGIN" for each in sent)
                 times_ms[shown.name] = statistics.median(_time_ms(browser, path) for _ in range(REQUESTS))
-        story.database.close()
+        scenario.database.close()
     slowest = ", ".join(
         f"{name} {ms:.0f}" for name, ms in sorted(times_ms.items(), key=lambda pair: -pair[1])[:6]
     )
@@ -87,14 +87,14 @@ def _time_ms(browser: TestClient, path: str) -> float:
     return 1000 * (time.perf_counter() - began_s)
 
 
-def _grow(story: Scenario, services: Services) -> None:
+def _grow(scenario: Scenario, services: Services) -> None:
     more = [derive_address(bytes([20 + number]) * 32) for number in range(NETWORKS - len(NAMES))]
-    story.happen(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
-    story.happen(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
+    scenario.emit(*(events.NodeAdmitted(node, node, 10 + place, 0) for place, node in enumerate(more)))
+    scenario.emit(*(events.Approved(TASK, node, digest("policy"), 0, 0, "0x") for node in more))
     nodes = [*NAMES, *more]
     for node in more:
         report_status(services, node)
-    with story.database.write() as unit:
+    with scenario.database.write() as unit:
         for place, node in enumerate(more):
             unit[NameRepository].set_name(node, f"Network {place}")
         _more_rounds(unit[ProjectionRepository], nodes)
@@ -106,12 +106,12 @@ def _grow(story: Scenario, services: Services) -> None:
                 "correlation_id": f"{number:032}",
             }
             entry = AuditEntry(
-                time_unix_s=story.time_unix_s, operation="commit", outcome="done", task=TASK, **said
+                time_unix_s=scenario.time_unix_s, operation="commit", outcome="done", task=TASK, **said
             )
             rows.append((last := AuditRow.after(last, entry)).model_dump())
         unit.execute(insert(AuditLogRow), rows)
     for number in range(4, ROUNDS + 1):
-        story.evaluate(number, min(number + 100, 239))
+        scenario.evaluate(number, min(number + 100, 239))
 
 
 def _more_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:

@@ -47,12 +47,12 @@ def next_step(page: Page, step: str) -> None:
 
 def sign_and_submit(page: Page, key_files: Iterable[Path], deployment: Path, folder: Path) -> None:
     """Download the page's governance action, sign it with each key, and submit the signed file."""
-    file = download_file(page, "Save the file", folder)
+    file = download_file(page, "Download action file", folder)
     for key_file in key_files:
         options = ("--key-file", str(key_file), "--deployment", str(deployment), "--yes")
         done = CliRunner().invoke(collegium, ["council", "sign", str(file), *options])
         assert done.exit_code == 0, done.output
-    follow(page, "Hand in a signed file")
-    page.get_by_label("The file").set_input_files(file)
-    expect(page.get_by_label("Or its text")).to_have_value(re.compile("signatures"))
-    press(page, "Hand it in")
+    follow(page, "Submit signatures")
+    page.get_by_label("Signed file").set_input_files(file)
+    expect(page.get_by_label("Or paste its contents")).to_have_value(re.compile("signatures"))
+    press(page, "Submit")

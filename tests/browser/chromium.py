@@ -48,18 +48,18 @@ class Tabs:
 
     browser: Browser
     pages: list[Page] = field(default_factory=list)
-    complaints: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
 
     def open(self, url: str, cookie: str | None = None, **options: Any) -> Page:
         """Open a blank page whose relative URLs resolve against `url`."""
-        usual = {"viewport": WIDE, "locale": "en-GB", "timezone_id": "UTC", "color_scheme": "light"}
-        context = self.browser.new_context(base_url=url, **usual | options)
+        defaults = {"viewport": WIDE, "locale": "en-GB", "timezone_id": "UTC", "color_scheme": "light"}
+        context = self.browser.new_context(base_url=url, **defaults | options)
         context.set_default_timeout(TIMEOUT_MS)
         if cookie is not None:
             context.add_cookies([{"name": "collegium_session", "value": cookie, "url": url}])
         page = context.new_page()
-        page.on("pageerror", lambda error: self.complaints.append(str(error)))
-        page.on("console", lambda said: self.complaints.append(said.text) if said.type == "error" else None)
+        page.on("pageerror", lambda error: self.errors.append(str(error)))
+        page.on("console", lambda entry: self.errors.append(entry.text) if entry.type == "error" else None)
         self.pages.append(page)
         return page
 
@@ -67,7 +67,7 @@ class Tabs:
         """Close all pages and assert that none logged an error, other than a failed request."""
         for page in self.pages:
             page.context.close()
-        assert [each for each in self.complaints if "Failed to load resource" not in each] == []
+        assert [each for each in self.errors if "Failed to load resource" not in each] == []
 
 
 @dataclass
@@ -83,23 +83,25 @@ class Showcase:
         page.context.add_cookies(
             [{"name": "collegium_session", "value": self.cookies[shown.role], "url": self.url}]
         )
-        answer = page.goto(shown.path.format(action=self.action))
-        assert answer is not None
-        assert answer.ok, shown
+        response = page.goto(shown.path.format(action=self.action))
+        assert response is not None
+        assert response.ok, shown
 
 
 @contextmanager
 def showcase(folder: Path) -> Iterator[Showcase]:
     """Serve the showcase on a free port."""
-    story, (port,) = Scenario(folder), free_ports(1)
-    app = create_test_app(story, public_url=f"http://localhost:{port}")
-    action = dashboard_showcase.populate_showcase(story, app)
-    cookies = {"admin": open_session(story, "admin"), "auditor": open_session(story, "auditor")}
+    scenario, (port,) = Scenario(folder), free_ports(1)
+    app = create_test_app(scenario, public_url=f"http://localhost:{port}")
+    action = dashboard_showcase.populate_showcase(scenario, app)
+    cookies = {"admin": open_session(scenario, "admin"), "auditor": open_session(scenario, "auditor")}
     with served(app, port):
         yield Showcase(
-            f"http://localhost:{port}", action, cookies | {"operator": open_session(story, "operator", BIRS)}
+            f"http://localhost:{port}",
+            action,
+            cookies | {"operator": open_session(scenario, "operator", BIRS)},
         )
-    story.database.close()
+    scenario.database.close()
 
 
 def violations(page: Page, only: str | None = None) -> list[str]:

@@ -1,6 +1,5 @@
 """`make pictures`: save a screenshot of every showcase page to `docs/pictures`."""
 
-import hashlib
 import sys
 import tempfile
 from pathlib import Path
@@ -12,7 +11,6 @@ from tests.support.dashboard_showcase import PAGES
 from tests.support.paths import REPOSITORY
 
 FOLDER = REPOSITORY / "docs/pictures"
-MADE_FROM = FOLDER / "made-from.sha256"
 VARIANTS = {
     "": {},
     "-390": {"viewport": NARROW},
@@ -22,16 +20,7 @@ VARIANTS = {
 IN_ALL_VARIANTS = ("overview", "round")
 
 
-def sources_digest() -> str:
-    """Of what decides how the pages look."""
-    dashboard = REPOSITORY / "orchestrator" / "dashboard"
-    files = sorted(
-        file for part in ("templates", "texts", "static") for file in (dashboard / part).rglob("*.*")
-    )
-    return hashlib.sha256(b"".join(map(Path.read_bytes, files))).hexdigest()
-
-
-def take(folder: Path, *, is_complete: bool) -> None:
+def take_screenshots(folder: Path, *, is_complete: bool) -> None:
     """Save screenshots to `folder`. With `is_complete`, take every page in every variant, for review."""
     folder.mkdir(parents=True, exist_ok=True)
     with (
@@ -54,9 +43,8 @@ def take(folder: Path, *, is_complete: bool) -> None:
 
 if __name__ == "__main__":
     if sys.argv[1:]:
-        take(Path(sys.argv[1]), is_complete=True)
+        take_screenshots(Path(sys.argv[1]), is_complete=True)
     else:
         for old in FOLDER.glob("*.png"):
             old.unlink()
-        take(FOLDER, is_complete=False)
-        MADE_FROM.write_text(sources_digest() + "\n")
+        take_screenshots(FOLDER, is_complete=False)

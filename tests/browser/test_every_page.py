@@ -8,11 +8,11 @@ from playwright.sync_api import Page
 from tests.browser.chromium import NARROW, Showcase, Tabs, showcase, violations
 from tests.support.dashboard_showcase import MODEL, PAGES
 
-_UNREACHED = """() => [...document.querySelectorAll("a, button, input, select, textarea, summary")]
+_UNFOCUSABLE = """() => [...document.querySelectorAll("a, button, input, select, textarea, summary")]
     .filter(each => each.checkVisibility())
     .filter(each => each.tabIndex < 0 || (each.focus(), document.activeElement !== each))
     .map(each => each.outerHTML)"""
-_SPILLING = """() => [...document.querySelectorAll("body *")]
+_OVERFLOWING = """() => [...document.querySelectorAll("body *")]
     .filter(each => !each.closest(".table-responsive"))
     .filter(each => each.getBoundingClientRect().right > innerWidth + 0.5)
     .map(each => each.outerHTML.slice(0, 80))"""
@@ -24,7 +24,7 @@ def hub(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Showcase]:
         yield running
 
 
-def in_the_dark(page: Page) -> list[str]:
+def dark_theme_violations(page: Page) -> list[str]:
     page.evaluate("document.documentElement.dataset.bsTheme = 'dark'")
     page.evaluate("document.getAnimations().forEach(each => each.finish())")
     return violations(page, "color-contrast")
@@ -35,7 +35,7 @@ def test_no_page_has_a_violation_and_the_keyboard_reaches_all(hub: Showcase, tab
     for shown in PAGES:
         hub.show(page, shown)
         page.evaluate("document.querySelectorAll('details').forEach(each => each.open = true)")
-        found[shown.name] = [*violations(page), *page.evaluate(_UNREACHED), *in_the_dark(page)]
+        found[shown.name] = [*violations(page), *page.evaluate(_UNFOCUSABLE), *dark_theme_violations(page)]
     assert {name: each for name, each in found.items() if each} == {}
 
 
@@ -44,13 +44,13 @@ def test_no_page_is_wider_than_a_phone(hub: Showcase, tabs: Tabs) -> None:
     for shown in PAGES:
         hub.show(page, shown)
         page.evaluate("document.querySelectorAll('details').forEach(each => each.open = true)")
-        found[shown.name] = page.evaluate(_SPILLING)
+        found[shown.name] = page.evaluate(_OVERFLOWING)
     assert {name: each for name, each in found.items() if each} == {}
 
 
 def test_a_paper_prints_dark_on_light_without_the_navigation(hub: Showcase, tabs: Tabs) -> None:
     page = tabs.open(hub.url, hub.cookies["auditor"], color_scheme="dark")
-    for path in ("/tasks/1/record", f"/models/{MODEL}"):
+    for path in ("/tasks/1/processing-record", f"/models/{MODEL}"):
         page.goto(path)
         page.emulate_media(media="print")
         assert not page.get_by_role("navigation").is_visible()

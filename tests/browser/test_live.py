@@ -1,4 +1,4 @@
-"""A page stays current without flicker, says when it cannot, and loses nothing that was typed."""
+"""Live updates: minimal DOM changes, connection loss, and preserved form input."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,15 @@ from sqlalchemy import delete
 from deploy.demo.ports import free_ports
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
-from tests.support.dashboard_scenario import AARE, BIRS, CASSARATE, Scenario, create_test_app, open_session
+from tests.support.dashboard_scenario import (
+    AARE,
+    BIRS,
+    CASSARATE,
+    Scenario,
+    create_test_app,
+    message,
+    open_session,
+)
 
 
 @dataclass
@@ -24,8 +32,8 @@ class Hub:
 
 
 @pytest.fixture
-def hub(story: Scenario) -> Hub:
-    return Hub(create_test_app(story), free_ports(1)[0])
+def hub(scenario: Scenario) -> Hub:
+    return Hub(create_test_app(scenario), free_ports(1)[0])
 
 
 def go_live(page: Page, path: str) -> None:
@@ -33,67 +41,69 @@ def go_live(page: Page, path: str) -> None:
     expect(page.locator("[data-live=live]")).to_be_visible()
 
 
-def end_sessions(story: Scenario) -> None:
-    with story.database.write() as unit:
+def end_sessions(scenario: Scenario) -> None:
+    with scenario.database.write() as unit:
         unit.execute(delete(SessionRecord))
 
 
-def test_only_what_has_changed_is_touched(story: Scenario, hub: Hub, tabs: Tabs) -> None:
-    story.found()
-    story.evaluate(0, 21)
-    story.play_round(1)
-    story.evaluate(1, 49)
-    page = tabs.open(hub.url, open_session(story, "auditor"))
+def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Tabs) -> None:
+    scenario.set_up_task()
+    scenario.evaluate(0, 21)
+    scenario.play_round(1)
+    scenario.evaluate(1, 49)
+    page = tabs.open(hub.url, open_session(scenario, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1")
-        page.get_by_text("For a check by machine").press("Enter")
+        page.get_by_text("Technical details").press("Enter")
         kept = "[document.querySelector('h1'), document.querySelector('canvas'), document.activeElement]"
         page.evaluate(f"void (window.kept = {kept})")
-        story.play_round(2)
-        story.evaluate(2, 150)
-        story.request(3)
+        scenario.play_round(2)
+        scenario.evaluate(2, 150)
+        scenario.request(3)
         expect(page.locator(".lead")).to_contain_text(
-            "gets 50.0 % right; before training it got 7.0 %. Round 3 of 3"
+            message("summary-task-accuracy", now="50.0 %", before="7.0 %") + " Round 3 of 3"
         )
         assert (
             page.evaluate(f"{kept}.map((each, place) => each !== null && each === kept[place])") == [True] * 3
         )
-        expect(page.get_by_text("Fingerprint of the terms")).to_be_visible()
+        expect(page.get_by_text("Terms digest")).to_be_visible()
         assert page.evaluate("echarts.getInstanceByDom(curve).getOption().xAxis[0].data.length") == 3
 
 
-def test_a_lost_connection_is_said_and_what_was_missed_arrives(story: Scenario, hub: Hub, tabs: Tabs) -> None:
-    story.found()
-    page = tabs.open(hub.url, open_session(story, "auditor"))
+def test_a_lost_connection_is_said_and_what_was_missed_arrives(
+    scenario: Scenario, hub: Hub, tabs: Tabs
+) -> None:
+    scenario.set_up_task()
+    page = tabs.open(hub.url, open_session(scenario, "auditor"))
     with served(hub.app, hub.port):
         go_live(page, "/")
-    expect(page.get_by_text("The connection to the hub is lost")).to_be_visible()
-    story.request(1)
+    expect(page.get_by_text(message("live-lost"))).to_be_visible()
+    scenario.request(1)
     with served(hub.app, hub.port):
         expect(page.get_by_text("Round 1 of 3")).to_be_visible()
         expect(page.locator("[data-live=live]")).to_be_visible()
-        end_sessions(story)
-        story.draw(1)
+        end_sessions(scenario)
+        scenario.draw(1)
         expect(page).to_have_url(f"{hub.url}/login")
 
 
 def test_nothing_is_lost_when_a_session_ends_in_the_middle_of_a_form(
-    story: Scenario, hub: Hub, tabs: Tabs
+    scenario: Scenario, hub: Hub, tabs: Tabs
 ) -> None:
-    story.found(approved=())
-    page = tabs.open(hub.url, open_session(story, "operator", BIRS))
+    scenario.set_up_task(approved=())
+    page = tabs.open(hub.url, open_session(scenario, "operator", BIRS))
     with served(hub.app, hub.port):
         go_live(page, "/tasks/1/approval")
-        page.get_by_label("Not for you?").fill("We have too few such letters.")
-        story.approve(AARE)
-        expect(page.get_by_text("1 network takes part so far")).to_be_visible()
-        end_sessions(story)
-        story.approve(CASSARATE)
-        expect(page.get_by_text("Your session has ended")).to_be_visible()
-        page.get_by_role("button", name="Say no").press("Enter")
-        expect(page.locator(".lead")).to_contain_text("What you typed is not lost")
-        cookie = open_session(story, "operator", BIRS)
+        page.get_by_label("Reason for declining").fill("We have too few such letters.")
+        scenario.approve(AARE)
+        expect(page.get_by_text(message("approved-so-far", n=1))).to_be_visible()
+        end_sessions(scenario)
+        scenario.approve(CASSARATE)
+        expect(page.get_by_text(message("live-ended"))).to_be_visible()
+        page.get_by_role("button", name="Decline").press("Enter")
+        expect(page.locator(".lead")).to_contain_text(message("summary-resubmit"))
+        cookie = open_session(scenario, "operator", BIRS)
         page.context.add_cookies([{"name": "collegium_session", "value": cookie, "url": hub.url}])
-        page.get_by_role("button", name="Send it again").click()
-        expect(page.locator(".lead")).to_contain_text("You have said no")
-        expect(page.get_by_label("Not for you?")).to_have_value("We have too few such letters.")
+        page.get_by_role("button", name="Resubmit").click()
+        expect(page.locator(".lead")).to_contain_text(message("summary-approval-declined"))
+        expect(page.get_by_label("Reason for declining")).to_have_value("We have too few such letters.")

@@ -1,6 +1,6 @@
-"""The dashboard of a whole run: `make demo` with its tiny task, whose networks train and score on NVFlare.
+"""The dashboard during `make demo` with its tiny task, whose networks train and score on NVFlare.
 
-A visitor follows the link that the launcher prints. Then an admin has a task of her own trained.
+A visitor follows the link that the demo prints. Then an admin drafts a task, which is trained.
 """
 
 import json
@@ -24,6 +24,7 @@ from deploy.demo.system import orchestrator_environment
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
 from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub
+from tests.support.dashboard_scenario import message
 
 ROUND_MS = 900_000
 
@@ -55,8 +56,8 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
         yield Run(wait_for_hub(Layout(folder / "run"), launcher.stdout), launcher.stdout)
 
 
-def comes_to_say(page: Page, text: str) -> None:
-    """Without anybody reloading it."""
+def wait_for_text(page: Page, text: str) -> None:
+    """Wait up to one round for the text to appear through live updates."""
     expect(page.get_by_role("main")).to_contain_text(text, timeout=ROUND_MS)
 
 
@@ -65,15 +66,15 @@ def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs:
     page = tabs.open(run.copy.hub_url)
     page.goto(link)
     press(page, "Sign in")
-    comes_to_say(page, "4 hospital networks are teaching a language model together")
+    wait_for_text(page, message("summary-training", n=4))
     expect_text(page, "Tells a label from the last letter of a text")
-    comes_to_say(page, "Round 1 made a new model")
+    wait_for_text(page, message("event-round-closed-final", round=1))
     read_until(run.output, "everything stays up")
-    expect_text(page, "Nothing waits for a decision, and nothing is degraded")
+    expect_text(page, message("summary-no-alerts"))
     follow(page, "last-letter")
-    expect_text(page, "before training it got")
+    expect(page.locator("[data-summary=summary-task-accuracy]")).to_be_visible()
     follow(page, "Round 1")
-    expect_text(page, "updates were taken in")
+    expect(page.locator("[data-summary=summary-round-proposals]")).to_be_visible()
     follow(page, "Networks", NETWORK_NAMES[0])
     expect_text(page, "hospital-2")
     assert violations(page) == []
@@ -95,25 +96,25 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
     fill(admin, rounds="1", proposers="2", voters="3", min_seats="4")
     next_step(admin, "Networks")
     next_step(admin, "Terms")
-    press(admin, "Send it to the council")
+    press(admin, "Submit to council")
     keys = [layout.council_key(member) for member in MEMBERS[:THRESHOLD]]
     sign_and_submit(admin, keys, layout.deployment, tmp_path)
-    expect_text(admin, "it is in force")
-    follow(admin, "Open the task")
+    expect_text(admin, message("summary-action-executed"))
+    follow(admin, "View task")
     with run.copy.admin() as api:
         approve_at_all_hospitals(layout, api.get("/v1/tasks/2").json()["terms"]["spec_digest"])
     for network in NETWORK_NAMES:
         settings = layout.node_settings(network)
         run.collegium("node", "approve", "--yes", "--no-doctor", "--config", settings, "--task", "2")
-    comes_to_say(admin, "Its round is done")
+    wait_for_text(admin, message("summary-task-finished", total=1))
 
     follow(admin, "Models", "by-hand, round 1")
     with run.copy.admin() as api:
         final = api.get("/v1/tasks/2/rounds/1").json()
-    assert file_digest(download_file(admin, re.compile("The add-on"), tmp_path)) == final["aggregate_digest"]
+    assert file_digest(download_file(admin, re.compile("^Adapter"), tmp_path)) == final["aggregate_digest"]
     follow(admin, "by-hand")
     run.collegium(
-        *("verify", "--bundle", download_file(admin, "Evidence, with its proofs", tmp_path), "--task", "2"),
+        *("verify", "--bundle", download_file(admin, "Evidence bundle", tmp_path), "--task", "2"),
         *("--signers", layout.pinned_council, "--deployment", layout.deployment),
         *("--rpc-url", re.findall(r'rpc_url = "(.+)"', layout.hub_settings.read_text())[0]),
     )

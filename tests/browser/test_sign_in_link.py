@@ -8,6 +8,7 @@ from deploy.demo.ports import free_ports
 from orchestrator.options import AppOptions
 from tests.browser.actions import expect_text, press
 from tests.browser.chromium import Tabs, served, violations
+from tests.support.dashboard_scenario import message
 from tests.support.orchestrator_double_rig import NO_LIMITS, Rig
 from tests.support.orchestrator_rig import NETWORKS
 
@@ -33,8 +34,8 @@ def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
         assert page.context.cookies() == []
         assert violations(page) == []
         press(page, "Sign in")
-        press(page, "Make a passkey")
-        expect_text(page, "You sign in with a passkey")
+        press(page, "Add passkey")
+        expect_text(page, message("summary-account-passkeys", n=1))
         press(page, "Sign out")
         press(page, "Sign in with a passkey")
         expect(page.get_by_role("heading", level=1)).not_to_contain_text("Sign in")

@@ -34,6 +34,7 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, Block, Call, IndexedEvent, RelayAttestation, RelayProposal
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.composition import WebhookConfig
+from orchestrator.dashboard.translator import get_translator
 from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.tables import EvaluationRecord
@@ -135,14 +136,14 @@ WITHOUT_BIRS = {voter: scores for voter, scores in HONEST.items() if voter != BI
 class ScriptedChain:
     """A ``ChainReader`` over blocks that the test adds."""
 
-    made: list[Block] = field(default_factory=list)
+    mined: list[Block] = field(default_factory=list)
     indexed: list[IndexedEvent] = field(default_factory=list)
 
     def add_block(self, timestamp_unix_s: int, happened: Sequence[events.Event]) -> None:
         """Append a block with these events."""
-        number = len(self.made)
+        number = len(self.mined)
         block = Block(number, digest(f"block {number}"), digest(f"block {number - 1}"), timestamp_unix_s)
-        self.made.append(block)
+        self.mined.append(block)
         self.indexed += [
             IndexedEvent(event, number, block.hash, digest(f"transaction {number} {index}"), index)
             for index, event in enumerate(happened)
@@ -150,15 +151,15 @@ class ScriptedChain:
 
     def head(self) -> Block:
         """The newest block."""
-        return self.made[-1]
+        return self.mined[-1]
 
     def block(self, number: int) -> Block:
         """The block at a height."""
-        return self.made[number]
+        return self.mined[number]
 
     def blocks(self, first_block: int, last_block: int) -> Sequence[Block]:
         """The blocks of a range."""
-        return self.made[first_block : last_block + 1]
+        return self.mined[first_block : last_block + 1]
 
     def events(self, first_block: int, last_block: int) -> Sequence[IndexedEvent]:
         """The events of a range of blocks."""
@@ -191,7 +192,7 @@ class Scenario:
         """Return the scenario's time; the scenario serves as the hub's `Clock`."""
         return self.time_unix_s
 
-    def happen(self, *happened: events.Event, after_s: int = 1) -> None:
+    def emit(self, *happened: events.Event, after_s: int = 1) -> None:
         """Advance time by `after_s`, then add and index a block with these events."""
         self.time_unix_s += after_s
         self.chain.add_block(self.time_unix_s, happened)
@@ -199,14 +200,16 @@ class Scenario:
             self._indexer.run_once()
 
     @contextmanager
-    def at_once(self) -> Iterator[None]:
+    def batched(self) -> Iterator[None]:
         """Index the blocks of many steps together, which is quicker."""
         self._indexes = False
         yield
         self._indexes = True
         self._indexer.run_once()
 
-    def found(self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int) -> None:
+    def set_up_task(
+        self, approved: Sequence[str] = tuple(NAMES), pool: int | None = None, **changes: int
+    ) -> None:
         """Admit four networks and create the task.
 
         Args:
@@ -219,45 +222,45 @@ class Scenario:
             for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
                 unit[NameRepository].set_name(named, name)
             unit[SpecRepository].upsert(SPEC.digest, SPEC.purpose)
-        with self.at_once():
-            self.seat_council()
+        with self.batched():
+            self.set_up_council()
             for group, node in enumerate(NAMES, start=1):
-                self.happen(events.NodeAdmitted(node, node, group, self.time_unix_s))
-            self.happen(events.TaskCreated(TASK, TERMS.spec_digest, terms, self.time_unix_s))
+                self.emit(events.NodeAdmitted(node, node, group, self.time_unix_s))
+            self.emit(events.TaskCreated(TASK, TERMS.spec_digest, terms, self.time_unix_s))
             for node in approved:
                 self.approve(node)
             if pool:
                 deposits = (events.Deposited(TASK, node, 1000 * TOKEN) for node in approved)
-                self.happen(events.Funded(TASK, address(88), pool), *deposits)
+                self.emit(events.Funded(TASK, address(88), pool), *deposits)
 
-    def seat_council(self) -> None:
+    def set_up_council(self) -> None:
         """Set up a council of three members with a threshold of two."""
-        self.happen(events.CouncilChanged(settlement.sort_addresses(map(derive_address, MEMBER_KEYS)), 2))
+        self.emit(events.CouncilChanged(settlement.sort_addresses(map(derive_address, MEMBER_KEYS)), 2))
 
     def approve(self, node: str) -> None:
         """A node approves the task."""
-        self.happen(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
+        self.emit(events.Approved(TASK, node, digest("policy"), 0, 0, "0x"))
 
     def enter(self, number: int, phase: Phase, ttl_s: int = 0, after_s: int = 1) -> None:
         """Move round `number` to a phase whose deadline is `ttl_s` away."""
         deadline = self.time_unix_s + after_s + ttl_s if ttl_s else 0
-        self.happen(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
+        self.emit(events.PhaseChanged(TASK, number, phase, "0x" + "01" * 16, deadline), after_s=after_s)
 
     def request(self, number: int) -> None:
         """A round is requested."""
         deadline = self.time_unix_s + TERMS.training_s
-        self.happen(events.RoundRequested(TASK, number, self.parent, 7, deadline, tuple(NAMES)))
+        self.emit(events.RoundRequested(TASK, number, self.parent, 7, deadline, tuple(NAMES)))
 
     def draw(self, number: int) -> None:
         """Proposers and voters are drawn, and training begins."""
         self.spend(number, "draw", Advance(TASK), 212_345)
-        self.happen(events.Drawn(TASK, number, digest("seed"), PROPOSERS, VOTERS), after_s=2)
+        self.emit(events.Drawn(TASK, number, digest("seed"), PROPOSERS, VOTERS), after_s=2)
         self.enter(number, Phase.TRAINING, TERMS.training_s, after_s=0)
 
     def propose(self, number: int, node: str) -> None:
         """Submit one proposer's sealed proposal, whose opening the hub holds."""
         adapter, report = digest(f"adapter {number} {node}"), sha256_digest(REPORT)
-        message = Opening(
+        payload = Opening(
             node=node,
             task=TASK,
             round=number,
@@ -265,14 +268,14 @@ class Scenario:
             adapter_digest=adapter,
             report_digest=report,
         ).proposal(self.parent)
-        self.spend(number, f"proposal {node}", RelayProposal(message, SIGNATURE, adapter, report), 94_210)
-        self.happen(events.Proposed(TASK, number, node, message.seal, "0x"), after_s=29)
+        self.spend(number, f"proposal {node}", RelayProposal(payload, SIGNATURE, adapter, report), 94_210)
+        self.emit(events.Proposed(TASK, number, node, payload.seal, "0x"), after_s=29)
 
     def open(self, number: int, nodes: Sequence[str] = PROPOSED) -> None:
         """Training ends, and these seals are opened."""
         self.enter(number, Phase.OPENING, TERMS.revealing_s)
         for node in nodes:
-            self.happen(
+            self.emit(
                 events.Opened(TASK, number, node, digest(f"adapter {number} {node}"), sha256_digest(REPORT))
             )
 
@@ -288,27 +291,25 @@ class Scenario:
         """Committing begins, and these voters commit."""
         self.enter(number, Phase.COMMITTING, TERMS.committing_s)
         for voter in voters:
-            self.happen(
-                events.Committed(TASK, number, voter, digest(f"commitment {voter}"), "0x"), after_s=10
-            )
+            self.emit(events.Committed(TASK, number, voter, digest(f"commitment {voter}"), "0x"), after_s=10)
 
     def reveal(self, number: int, scores: settlement.Reveals) -> None:
         """Revealing begins, and these voters show their scores."""
         self.enter(number, Phase.REVEALING, TERMS.revealing_s)
         for voter, given in scores.items():
-            self.happen(events.Revealed(TASK, number, voter, tuple(given), digest("salt")))
+            self.emit(events.Revealed(TASK, number, voter, tuple(given), digest("salt")))
 
     def tally(self, number: int, scores: settlement.Reveals) -> None:
         """The votes are counted."""
         tallies = settlement.tally(PROPOSED, VOTERS, scores, TERMS.tolerance_micronats)
         standings, effects = zip(*((each.standing, each.effect_micronats) for each in tallies), strict=True)
-        self.happen(events.Tallied(TASK, number, PROPOSED, standings, effects))
+        self.emit(events.Tallied(TASK, number, PROPOSED, standings, effects))
 
     def attest(self, number: int, voters: Sequence[str] = VOTERS) -> None:
         """Attesting begins, and these voters attest the round's aggregate."""
         self.enter(number, Phase.ATTESTING, TERMS.attesting_s, after_s=0)
         for voter in voters:
-            self.happen(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300, "0x"))
+            self.emit(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300, "0x"))
 
     def close(self, number: int, phase: Phase, results: Sequence[settlement.Result] = ()) -> None:
         """The round closes."""
@@ -322,9 +323,7 @@ class Scenario:
             tuple(each.points for each in results),
             tuple(each.fault for each in results),
         )
-        self.happen(
-            settled, events.RoundClosed(TASK, number, phase, self.parent, self.time_unix_s), after_s=0
-        )
+        self.emit(settled, events.RoundClosed(TASK, number, phase, self.parent, self.time_unix_s), after_s=0)
 
     def vote(self, number: int, scores: settlement.Reveals = HONEST) -> None:
         """From the opened proposals to a final round; a voter without scores commits and does not reveal."""
@@ -338,14 +337,14 @@ class Scenario:
 
     def play_round(self, number: int, scores: settlement.Reveals = HONEST) -> None:
         """A whole round."""
-        with self.at_once():
+        with self.batched():
             self.train(number)
             self.vote(number, scores)
 
     def fine(self, number: int, node: str) -> None:
         """The treasury fines a node that did not reveal."""
         until_unix_s = self.time_unix_s + APPEAL_S
-        self.happen(events.Fined(TASK, number, node, Fault.UNREVEALED, FINE, until_unix_s), after_s=0)
+        self.emit(events.Fined(TASK, number, node, Fault.UNREVEALED, FINE, until_unix_s), after_s=0)
 
     def spend(self, number: int, key: str, call: Call, gas: int) -> None:
         """Record a mined transaction for the round."""
@@ -357,7 +356,7 @@ class Scenario:
 
     def refuse_attestation(self, number: int, node: str) -> None:
         """The chain refuses a node's attestation."""
-        message = Attestation(
+        payload = Attestation(
             node=node,
             task=TASK,
             round=number,
@@ -366,7 +365,7 @@ class Scenario:
             score_micronats=1,
         )
         with self.database.write() as unit:
-            call = RelayAttestation(message, SIGNATURE)
+            call = RelayAttestation(payload, SIGNATURE)
             intent = unit[OutboxRepository].add(
                 f"attestation {number} {node}", call, number, self.time_unix_s
             )
@@ -396,21 +395,26 @@ def visible_text(html: str) -> str:
     return unescape(re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", html)).strip())
 
 
-def open_session(story: Scenario, role: Role, node: str | None = None) -> str:
+def message(message_id: str, /, **values: object) -> str:
+    """Return the visible text of an English dashboard message, so that tests do not depend on its wording."""
+    return visible_text(get_translator("en")(message_id, **values))
+
+
+def open_session(scenario: Scenario, role: Role, node: str | None = None) -> str:
     """Open a session for a role and return its cookie value."""
-    holder = Principal(f"an-{role}", role, story.time_unix_s + SESSION_S, node)
-    return SessionService(story.database, story).open(holder)
+    holder = Principal(f"an-{role}", role, scenario.time_unix_s + SESSION_S, node)
+    return SessionService(scenario.database, scenario).open(holder)
 
 
-def signed_in_client(story: Scenario, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
+def signed_in_client(scenario: Scenario, app: FastAPI, role: Role, node: str | None = None) -> TestClient:
     """Return an HTTP client with a session for a role, and the headers of a browser."""
     headers = {"origin": "http://hub.test", "accept": "text/html"}
     client = TestClient(app, base_url="http://hub.test", headers=headers)
-    client.cookies.set("collegium_session", open_session(story, role, node))
+    client.cookies.set("collegium_session", open_session(scenario, role, node))
     return client
 
 
-def create_test_app(story: Scenario, outlet: WebhookConfig | None = None, **options: Any) -> FastAPI:
+def create_test_app(scenario: Scenario, webhooks: WebhookConfig | None = None, **options: Any) -> FastAPI:
     """Create the hub's real application on the scenario's database."""
     chosen = AppOptions(**{"limits": Limits(requests=None), **options})
-    return create_app(story.database, story.artifacts, DEPLOYMENT, story, outlet, chosen)
+    return create_app(scenario.database, scenario.artifacts, DEPLOYMENT, scenario, webhooks, chosen)

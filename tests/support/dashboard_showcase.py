@@ -75,28 +75,28 @@ PAGES = (
     ShowcasePage("pause", "/tasks/1/pause"),
     ShowcasePage("round", "/tasks/1/rounds/2"),
     ShowcasePage("fault", f"/tasks/1/rounds/3/faults/{BIRS}"),
-    ShowcasePage("record", "/tasks/1/record"),
+    ShowcasePage("processing-record", "/tasks/1/processing-record"),
     ShowcasePage("models", "/models"),
     ShowcasePage("model", f"/models/{MODEL}"),
     ShowcasePage("compare", f"/models/compare?model={digest('aggregate 1')}&model={MODEL}"),
     ShowcasePage("withdrawal", "/withdrawals/1"),
     ShowcasePage("remedy", "/withdrawals/1/remedy"),
     ShowcasePage("council", "/council"),
-    ShowcasePage("resolution", "/council/{action}"),
-    ShowcasePage("hand-in", "/council/{action}/signatures"),
+    ShowcasePage("governance-action", "/council/{action}"),
+    ShowcasePage("submit-signatures", "/council/{action}/signatures"),
     ShowcasePage("ledger", "/ledger"),
     ShowcasePage("audit", "/audit", "auditor"),
     ShowcasePage("users", "/settings/users"),
     ShowcasePage("user-new", "/settings/users/new"),
-    ShowcasePage("access", "/settings/access"),
-    ShowcasePage("access-new", "/settings/access/new"),
-    ShowcasePage("messages", "/settings/messages"),
-    ShowcasePage("message-new", "/settings/messages/new"),
+    ShowcasePage("tokens", "/settings/tokens"),
+    ShowcasePage("token-new", "/settings/tokens/new"),
+    ShowcasePage("webhooks", "/settings/webhooks"),
+    ShowcasePage("webhook-new", "/settings/webhooks/new"),
     ShowcasePage("account", "/account"),
     ShowcasePage("operator", "/", "operator"),
     ShowcasePage("operator-network", f"/networks/{BIRS}", "operator"),
     ShowcasePage("operator-approval", "/tasks/2/approval", "operator"),
-    ShowcasePage("operator-withdraws", "/withdrawals/new", "operator"),
+    ShowcasePage("operator-withdrawal", "/withdrawals/new", "operator"),
     ShowcasePage("sign-in", "/login"),
 )
 
@@ -120,8 +120,8 @@ def report_status(services: Services, node: str, problem: str | None = None, day
         {"name": f"{name} General", "shares_summary": True},
         {"name": f"{name} West", "problem": problem},
     ]
-    ends_unix_s = services.clock.now_unix_s() + days_left * DAY_S
-    status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": ends_unix_s})
+    expires_unix_s = services.clock.now_unix_s() + days_left * DAY_S
+    status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": expires_unix_s})
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
         services[StatusService].report(operator_principal(node), node, status)
 
@@ -143,33 +143,33 @@ def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes
     return statement
 
 
-def add_task_template(story: Scenario, spec: TaskSpec = SPEC) -> None:
+def add_task_template(scenario: Scenario, spec: TaskSpec = SPEC) -> None:
     """Register a spec as a task template."""
-    with story.database.write() as unit:
+    with scenario.database.write() as unit:
         unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
             spec
         ).model_dump(mode="json")
 
 
-def populate_showcase(story: Scenario, app: FastAPI) -> str:
+def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     """Create all showcase data, and return the digest of the pending governance action."""
     services: Services = app.state.services
-    story.found(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
-    add_task_template(story)
-    story.evaluate(0, 17)
+    scenario.set_up_task(pool=12_000 * TOKEN, rounds=6, appeal_s=3 * DAY_S, notice_s=3 * DAY_S)
+    add_task_template(scenario)
+    scenario.evaluate(0, 17)
     for number, scores, correct in ((1, HONEST, 64), (2, POISONED, 143), (3, WITHOUT_BIRS, 175)):
         # Index round 2 step by step, so that its timeline shows a different time for each network.
-        with nullcontext() if number == 2 else story.at_once():
-            story.train(number)
-            story.vote(number, scores)
-        story.evaluate(number, correct)
-    story.fine(3, BIRS)
+        with nullcontext() if number == 2 else scenario.batched():
+            scenario.train(number)
+            scenario.vote(number, scores)
+        scenario.evaluate(number, correct)
+    scenario.fine(3, BIRS)
     with audit_as(audit_context(operator_principal(BIRS), "explain_fault", TASK, BIRS)):
-        said = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
+        comment = CommentRequest(reason="Power cut at Birs General from 19:30 to 21:10.")
         services[CommentService].comment_on_fault(
-            operator_principal(BIRS), "explained", (TASK, 3, BIRS), said
+            operator_principal(BIRS), "explained", (TASK, 3, BIRS), comment
         )
-    _second_task(story, services)
+    _second_task(scenario, services)
     with audit_as(audit_context(operator_principal(AARE), "report_withdrawal", TASK, AARE)):
         services[WithdrawalService].report(operator_principal(AARE), AARE, TASK, 3, 2)
     request_enrolment(services)
@@ -184,32 +184,32 @@ def populate_showcase(story: Scenario, app: FastAPI) -> str:
         with audit_as(audit_context(ADMIN, "create_user")):
             services[UserService].add(ADMIN, UserCreateRequest(name=name, role=role, node=node))
     services[TokenService].issue("auditor", "monitoring")
-    with story.at_once():
-        story.train(4)
-        story.commit(4, (AARE, DOUBS))
+    with scenario.batched():
+        scenario.train(4)
+        scenario.commit(4, (AARE, DOUBS))
     for node, problem, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
         report_status(services, node, problem, days_left)
     report_status(services, DOUBS, "not_connected")
-    services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(story))
+    services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(scenario))
     services[AuditSelfCheck].run_once()
     return action.action
 
 
-def _second_task(story: Scenario, services: Services) -> None:
+def _second_task(scenario: Scenario, services: Services) -> None:
     terms = TERMS.model_copy(update={"spec_digest": _SECOND.digest})
-    story.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
-    with story.database.write() as unit:
+    scenario.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
+    with scenario.database.write() as unit:
         unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
         unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
-    story.happen(events.TaskCreated(2, _SECOND.digest, terms, story.time_unix_s))
-    story.happen(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
+    scenario.emit(events.TaskCreated(2, _SECOND.digest, terms, scenario.time_unix_s))
+    scenario.emit(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
     with audit_as(audit_context(operator_principal(CASSARATE), "decline_task", 2, CASSARATE)):
-        said = CommentRequest(reason="Our radiology writes no structured reports.")
-        services[CommentService].decline(operator_principal(CASSARATE), 2, CASSARATE, said)
+        comment = CommentRequest(reason="Our radiology writes no structured reports.")
+        services[CommentService].decline(operator_principal(CASSARATE), 2, CASSARATE, comment)
 
 
-def _summary(story: Scenario) -> EgressSummary:
-    last = {"last_unix_s": story.time_unix_s - 200}
+def _summary(scenario: Scenario) -> EgressSummary:
+    last = {"last_unix_s": scenario.time_unix_s - 200}
     totals = [
         {"kind": "update", "count": 2, "size_bytes": 13_107_400, "with_noise": 2, **last},
         {"kind": "scores", "count": 3, "size_bytes": 2_900, "with_noise": 0, **last},

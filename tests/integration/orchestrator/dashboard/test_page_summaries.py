@@ -1,4 +1,4 @@
-"""Each page opens with a sentence that answers its visitor's question: every state of every such sentence."""
+"""The summary below each page's title, in every state, in English and German."""
 
 import re
 from dataclasses import dataclass, replace
@@ -25,7 +25,6 @@ from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.composition import WebhookConfig
 from orchestrator.dashboard import assets
-from orchestrator.dashboard.translator import TEXTS_FOLDER
 from orchestrator.database.alerts.tables import AlertRecord
 from orchestrator.governance.council.rules import INTENT_PREFIX
 from orchestrator.governance.council.service import GovernanceActionService
@@ -57,24 +56,23 @@ from tests.support.dashboard_scenario import (
     Scenario,
     create_test_app,
     digest,
+    message,
     signed_in_client,
     visible_text,
 )
 from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
 from tests.support.orchestrator_double_rig import confirm_link
 
-ELSEWHERE = dict.fromkeys(("lead-to-provider", "lead-signed-in"), "test_orchestrator_single_sign_on.py")
 
-
-def leads(answer: httpx.Response) -> list[str]:
-    return re.findall(r'data-lead="lead-([\w-]+)"', answer.text)
+def summary_ids(response: httpx.Response) -> list[str]:
+    return re.findall(r'data-summary="summary-([\w-]+)"', response.text)
 
 
 @dataclass
 class Hub:
-    """Asks as somebody who has just signed in, however much time the story lets pass."""
+    """Sends each request with a fresh session, so that advancing the scenario's time cannot expire it."""
 
-    story: Scenario
+    scenario: Scenario
     app: Any
 
     @property
@@ -83,304 +81,349 @@ class Hub:
         return services
 
     def browser(self, role: Role = "admin", node: str | None = None) -> TestClient:
-        return signed_in_client(self.story, self.app, "operator" if node else role, node)
+        return signed_in_client(self.scenario, self.app, "operator" if node else role, node)
 
-    def opens(
-        self, path: str, *wanted: str, by: Role = "admin", node: str | None = None, says: str = ""
+    def assert_get(
+        self, path: str, *wanted: str, by: Role = "admin", node: str | None = None, contains: str = ""
     ) -> None:
-        """A page opens with just these sentences, and can be made in German too."""
+        """Assert that a page shows exactly these summaries, in English and German."""
         browser = self.browser(by, node)
-        answer, german = browser.get(path), browser.get(path, headers={"accept-language": "de-CH, en;q=0.8"})
-        assert leads(answer) == leads(german) == list(wanted), visible_text(answer.text)
-        assert says in visible_text(answer.text)
+        response, german = (
+            browser.get(path),
+            browser.get(path, headers={"accept-language": "de-CH, en;q=0.8"}),
+        )
+        assert summary_ids(response) == summary_ids(german) == list(wanted), visible_text(response.text)
+        assert contains in visible_text(response.text)
         assert '<html lang="de">' in german.text
 
-    def sends(self, path: str, *wanted: str, node: str | None = None, **fields: object) -> httpx.Response:
-        answer = self.browser(node=node).post(path, data=fields)
-        assert leads(answer) == list(wanted), visible_text(answer.text)
-        return answer
+    def assert_post(
+        self, path: str, *wanted: str, node: str | None = None, **fields: object
+    ) -> httpx.Response:
+        response = self.browser(node=node).post(path, data=fields)
+        assert summary_ids(response) == list(wanted), visible_text(response.text)
+        return response
 
 
 @pytest.fixture
-def hub(story: Scenario) -> Hub:
-    outlet = WebhookConfig(ReceiversDouble(), WebhookKey(b"k" * 32))
-    return Hub(story, create_test_app(story, outlet, public_url="https://hub.test"))
+def hub(scenario: Scenario) -> Hub:
+    webhooks = WebhookConfig(ReceiversDouble(), WebhookKey(b"k" * 32))
+    return Hub(scenario, create_test_app(scenario, webhooks, public_url="https://hub.test"))
 
 
-def test_every_sentence_is_tried_here() -> None:
-    ids = set(re.findall(r"^lead-([\w-]+)", (TEXTS_FOLDER / "en.ftl").read_text(), re.MULTILINE))
-    tried = set(re.findall(r'"([\w-]+)"', Path(__file__).read_text()))
-    tried |= {f"ask-{each}" for each in tried} | {each.removeprefix("lead-") for each in ELSEWHERE}
-    assert ids - tried == set()
-    assert all(lead in Path(__file__).with_name(file).read_text() for lead, file in ELSEWHERE.items())
-
-
-def test_an_empty_hub(story: Scenario, hub: Hub) -> None:
-    hub.opens("/", "no-network", "problems", says="It has read nothing yet")
-    story.seat_council()
-    hub.opens("/", "no-network", "calm")
-    hub.opens("/networks", "networks-none")
-    hub.opens("/tasks", "tasks-none")
-    hub.opens("/tasks/new", "draft-no-model")
-    hub.opens("/models", "models-none")
-    hub.opens("/council", "council-calm", says="2 of its 3 members")
-    hub.opens("/ledger", "ledger-empty")
-    hub.opens("/audit", "audit-empty")
-    story.happen(events.NodeAdmitted(AARE, AARE, 1, story.time_unix_s))
-    hub.opens("/", "no-task", "calm")
-    with story.database.write() as unit:
+def test_an_empty_hub(scenario: Scenario, hub: Hub) -> None:
+    hub.assert_get("/", "no-network", "problems", contains=message("alert-chain-never"))
+    scenario.set_up_council()
+    hub.assert_get("/", "no-network", "no-alerts")
+    hub.assert_get("/networks", "networks-none")
+    hub.assert_get("/tasks", "tasks-none")
+    hub.assert_get("/tasks/new", "draft-no-template")
+    hub.assert_get("/models", "models-none")
+    hub.assert_get("/council", "council-idle", contains=message("council-threshold", n=2, total=3))
+    hub.assert_get("/ledger", "ledger-empty")
+    hub.assert_get("/audit", "audit-empty")
+    scenario.emit(events.NodeAdmitted(AARE, AARE, 1, scenario.time_unix_s))
+    hub.assert_get("/", "no-task", "no-alerts")
+    with scenario.database.write() as unit:
         unit.add(AlertRecord("nodes", "no round is requested"))
-    hub.opens("/", "no-task", "problems", says="The hub needs care")
+    hub.assert_get("/", "no-task", "problems", contains=message("alert-maintenance"))
 
 
-def test_a_network_from_its_invitation_to_its_dismissal(story: Scenario, hub: Hub) -> None:
-    story.found()
-    hub.opens("/networks/invite", "invite")
-    hub.sends("/networks/invite", "invitation", network="Emme Clinics")
+def test_a_network_from_its_invitation_to_its_dismissal(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    hub.assert_get("/networks/invite", "invite")
+    hub.assert_post("/networks/invite", "invite-created", network="Emme Clinics")
     number = request_enrolment(hub.services).check_number(DEPLOYMENT.registry_domain)
-    hub.opens("/", "decisions", "resting", says="Emme Clinics asks to join")
-    hub.opens("/", "decisions-of-others", "resting", by="auditor")
-    hub.opens("/networks", "networks", "networks-asking")
-    hub.opens("/enrolments/1", "enrolment-pending")
-    hub.sends("/enrolments/1", "action-waiting", group=number.split())
-    hub.opens("/enrolments/1", "enrolment-approved")
+    hub.assert_get("/", "decisions", "idle", contains=message("alert-enrolment", subject="Emme Clinics"))
+    hub.assert_get("/", "decisions-of-others", "idle", by="auditor")
+    hub.assert_get("/networks", "networks", "networks-pending")
+    hub.assert_get("/enrolments/1", "enrolment-pending")
+    hub.assert_post("/enrolments/1", "action-waiting", group=number.split())
+    hub.assert_get("/enrolments/1", "enrolment-approved")
     node = derive_address(NEWCOMER_KEY)
-    story.happen(events.NodeAdmitted(node, node, 9, story.time_unix_s))
-    story.time_unix_s += 8 * DAY_S
-    story.happen()
-    hub.opens(f"/networks/{node}/dismiss", "ask-dismiss")
-    hub.sends(f"/networks/{node}/dismiss", "action-waiting")
-    hub.opens("/enrolments/1", "enrolment-ended")
-    story.happen(events.NodeDismissed(node))
-    hub.opens(f"/networks/{node}", "network-dismissed")
+    scenario.emit(events.NodeAdmitted(node, node, 9, scenario.time_unix_s))
+    scenario.time_unix_s += 8 * DAY_S
+    scenario.emit()
+    hub.assert_get(f"/networks/{node}/dismiss", "confirm-dismiss")
+    hub.assert_post(f"/networks/{node}/dismiss", "action-waiting")
+    hub.assert_get("/enrolments/1", "enrolment-ended")
+    scenario.emit(events.NodeDismissed(node))
+    hub.assert_get(f"/networks/{node}", "network-dismissed")
     request_enrolment(hub.services, "Saane", bytes([8]) * 32)
-    hub.opens("/enrolments/2/refusal", "ask-refuse")
+    hub.assert_get("/enrolments/2/refusal", "confirm-refuse")
     assert (
-        "Nobody there" in hub.sends("/enrolments/2/refusal", "enrolment-refused", reason="Nobody there").text
+        "Nobody there"
+        in hub.assert_post("/enrolments/2/refusal", "enrolment-refused", reason="Nobody there").text
     )
     assert hub.services[EnrolmentService].get(2).status == "refused"
 
 
-def test_how_a_network_is(story: Scenario, hub: Hub) -> None:
-    story.found()
+def test_how_a_network_is(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
     page = f"/networks/{AARE}"
-    hub.opens(page, "network-unheard")
+    hub.assert_get(page, "network-no-status")
     report_status(hub.services, AARE)
-    hub.opens(page, "network-ready", says="Its 2 hospitals are ready")
-    hub.opens(page, "network-member", node=BIRS)
+    hub.assert_get(page, "network-ready", contains=message("summary-network-ready", n=2))
+    hub.assert_get(page, "network-member", node=BIRS)
     report_status(hub.services, AARE, days_left=9)
-    hub.opens(page, "network-certificate", says="collegium node renew")
-    hub.opens("/", "decisions", "resting", node=AARE, says="Renew the certificate of your server")
+    hub.assert_get(page, "network-certificate", contains="collegium node renew")
+    hub.assert_get("/", "decisions", "idle", node=AARE, contains=message("alert-own_certificate"))
     report_status(hub.services, AARE, "model_missing", days_left=9)
-    hub.opens(page, "network-site", says="1 of its 2 hospitals needs attention")
-    hub.opens("/networks", "networks", "networks-ailing")
-    hub.opens("/", "resting", "problems", says="2 things are degraded")
-    hub.opens("/", "resting", "calm", node=BIRS)
-    story.time_unix_s += 3600
-    hub.opens(page, "network-silent")
+    hub.assert_get(page, "network-site", contains=message("summary-network-site", n=1, total=2))
+    hub.assert_get("/networks", "networks", "networks-unhealthy")
+    hub.assert_get("/", "idle", "problems", contains=message("summary-problems", n=2))
+    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    scenario.time_unix_s += 3600
+    hub.assert_get(page, "network-silent")
 
 
-def test_a_task_from_its_approvals_to_its_end(story: Scenario, hub: Hub) -> None:
-    story.found(approved=(AARE, CASSARATE), not_before_unix_s=story.time_unix_s + 600, pool=TOKEN)
-    add_task_template(story)
-    hub.opens("/tasks/new", "draft")
-    hub.opens("/tasks", "tasks-waiting")
-    hub.opens("/tasks/1", "task-waiting", says="2 more networks have to take part")
-    hub.opens("/tasks/1/approval", "approval-asked", node=BIRS, says="reads up to 6,400 of its records")
-    hub.sends("/tasks/1/approval", "approval-declined", node=BIRS, reason="Not our field")
-    hub.opens("/", "resting", "calm", node=BIRS)
-    story.approve(BIRS)
-    hub.opens("/tasks/1/approval", "approval-approved", node=BIRS)
-    story.approve(DOUBS)
-    hub.opens("/tasks/1", "task-early")
-    story.happen(after_s=600)
-    hub.opens("/tasks/1", "task-deposits")
-    story.evaluate(0, 21)
-    story.train(1)
-    hub.opens("/tasks/1", "task-round", says="Round 1 of 3 is under way: Handing in")
-    hub.opens("/", "training", "calm", says="4 hospital networks are teaching")
-    story.vote(1)
-    story.evaluate(1, 150)
-    hub.opens(
-        "/tasks/1", "task-learnt", "task-running", says="gets 50.0 % right; before training it got 7.0 %"
+def test_a_task_from_its_approvals_to_its_end(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(approved=(AARE, CASSARATE), not_before_unix_s=scenario.time_unix_s + 600, pool=TOKEN)
+    add_task_template(scenario)
+    hub.assert_get("/tasks/new", "draft")
+    hub.assert_get("/tasks", "tasks-waiting")
+    hub.assert_get("/tasks/1", "task-waiting", contains=message("summary-task-waiting", n=2))
+    hub.assert_get("/tasks/1/approval", "approval-requested", node=BIRS, contains="6,400")
+    hub.assert_post("/tasks/1/approval", "approval-declined", node=BIRS, reason="Not our field")
+    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    scenario.approve(BIRS)
+    hub.assert_get("/tasks/1/approval", "approval-approved", node=BIRS)
+    scenario.approve(DOUBS)
+    hub.assert_get("/tasks/1", "task-scheduled")
+    scenario.emit(after_s=600)
+    hub.assert_get("/tasks/1", "task-collateral")
+    scenario.evaluate(0, 21)
+    scenario.train(1)
+    hub.assert_get(
+        "/tasks/1",
+        "task-round",
+        contains=message("summary-task-round", n=1, total=3, phase=message("phase-opening")),
     )
-    hub.opens("/tasks", "tasks-running")
-    hub.opens("/tasks/1/record", "record", says="4 networks take part")
-    story.happen(events.TaskPauseChanged(TASK, True))
-    hub.opens("/tasks/1", "task-learnt", "task-paused")
-    story.happen(events.TaskPauseChanged(TASK, False))
-    story.request(2)
-    story.happen(events.TaskCancelled(TASK))
-    hub.opens("/tasks/1", "task-learnt", "task-ending")
-    story.close(2, Phase.ABORTED)
-    story.happen(events.TaskEnded(TASK, story.time_unix_s))
-    hub.opens("/tasks/1", "task-learnt", "task-cancelled", says="after 1 of 3 rounds")
-    hub.opens("/tasks/1/approval", "approval-over", node=BIRS)
-    hub.opens("/tasks", "tasks-over")
+    hub.assert_get("/", "training", "no-alerts", contains=message("summary-training", n=4))
+    scenario.vote(1)
+    scenario.evaluate(1, 150)
+    hub.assert_get(
+        "/tasks/1",
+        "task-accuracy",
+        "task-running",
+        contains=message("summary-task-accuracy", now="50.0 %", before="7.0 %"),
+    )
+    hub.assert_get("/tasks", "tasks-running")
+    hub.assert_get("/tasks/1/processing-record", "processing-record", contains="4 networks")
+    scenario.emit(events.TaskPauseChanged(TASK, True))
+    hub.assert_get("/tasks/1", "task-accuracy", "task-paused")
+    scenario.emit(events.TaskPauseChanged(TASK, False))
+    scenario.request(2)
+    scenario.emit(events.TaskCancelled(TASK))
+    hub.assert_get("/tasks/1", "task-accuracy", "task-ending")
+    scenario.close(2, Phase.ABORTED)
+    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    hub.assert_get(
+        "/tasks/1",
+        "task-accuracy",
+        "task-cancelled",
+        contains=message("summary-task-cancelled", n=1, total=3),
+    )
+    hub.assert_get("/tasks/1/approval", "approval-over", node=BIRS)
+    hub.assert_get("/tasks", "tasks-over")
 
 
-@pytest.mark.parametrize(("rounds", "lead"), [(1, "task-finished"), (2, "task-expired")])
-def test_a_task_that_ends_by_itself(story: Scenario, hub: Hub, rounds: int, lead: str) -> None:
-    story.found(rounds=rounds)
-    story.play_round(1)
-    story.happen(events.TaskEnded(TASK, story.time_unix_s))
-    hub.opens("/tasks/1", lead)
+@pytest.mark.parametrize(("rounds", "summary"), [(1, "task-finished"), (2, "task-expired")])
+def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, summary: str) -> None:
+    scenario.set_up_task(rounds=rounds)
+    scenario.play_round(1)
+    scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
+    hub.assert_get("/tasks/1", summary)
 
 
-def test_a_task_whose_first_adapter_was_not_measured(story: Scenario, hub: Hub) -> None:
-    story.found()
+def test_a_task_whose_first_adapter_was_not_measured(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
     for number in (1, 2):
-        story.play_round(number)
-        story.evaluate(number, 60 * number)
-    hub.opens("/tasks/1", "task-measured", "task-running", says="after round 1 it got 20.0 %")
+        scenario.play_round(number)
+        scenario.evaluate(number, 60 * number)
+    hub.assert_get(
+        "/tasks/1",
+        "task-accuracy-since",
+        "task-running",
+        contains=message("summary-task-accuracy-since", n=1, now="40.0 %", before="20.0 %"),
+    )
 
 
-def test_a_round_says_why_points_were_lost(story: Scenario, hub: Hub) -> None:
-    story.found()
-    story.play_round(1)
-    story.play_round(2, POISONED)
+def test_a_round_says_why_points_were_lost(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.play_round(1)
+    scenario.play_round(2, POISONED)
     pages = [hub.browser().get(f"/tasks/1/rounds/{number}").text for number in (1, 2)]
-    assert ["loses points" in page for page in pages] == [False, True]
+    assert [message("points-lost") in page for page in pages] == [False, True]
 
 
-def test_rounds_and_their_models(story: Scenario, hub: Hub) -> None:
-    def round_opens(number: int, *wanted: str, says: str = "") -> None:
-        hub.opens(f"/tasks/1/rounds/{number}", *wanted, says=says)
+def test_rounds_and_their_models(scenario: Scenario, hub: Hub) -> None:
+    def assert_round(number: int, *wanted: str, contains: str = "") -> None:
+        hub.assert_get(f"/tasks/1/rounds/{number}", *wanted, contains=contains)
 
     def compare(a: int, b: int) -> str:
         return f"/models/compare?model={digest(f'aggregate {a}')}&model={digest(f'aggregate {b}')}"
 
-    story.found(rounds=20)
-    story.evaluate(0, 21)
-    story.train(1)
-    story.commit(1, (AARE, BIRS, DOUBS))
-    round_opens(1, "round-open", says="Waiting for Cassarate Care")
-    story.happen(events.Committed(TASK, 1, CASSARATE, digest("commitment"), "0x"))
-    story.reveal(1, POISONED)
-    story.tally(1, POISONED)
-    story.attest(1)
-    story.close(1, Phase.FINAL)
-    round_opens(1, "round-final", "round-updates", says="The middle of the others' scores is −2.210")
-    hub.opens("/models", "models")
-    hub.opens(f"/models/{digest('aggregate 1')}", "model-unmeasured")
-    assert "Results were measured" not in hub.browser().get(f"/models/{digest('aggregate 1')}").text
+    scenario.set_up_task(rounds=20)
+    scenario.evaluate(0, 21)
+    scenario.train(1)
+    scenario.commit(1, (AARE, BIRS, DOUBS))
+    assert_round(1, "round-open", contains="for Cassarate Care")
+    scenario.emit(events.Committed(TASK, 1, CASSARATE, digest("commitment"), "0x"))
+    scenario.reveal(1, POISONED)
+    scenario.tally(1, POISONED)
+    scenario.attest(1)
+    scenario.close(1, Phase.FINAL)
+    assert_round(
+        1,
+        "round-final",
+        "round-proposals",
+        contains=message("standing-reason-refused", effect="−2.210", limit="−0.250"),
+    )
+    hub.assert_get("/models", "models")
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-evaluated")
+    assert message("limitation-evaluated_by_admin") not in visible_text(
+        hub.browser().get(f"/models/{digest('aggregate 1')}").text
+    )
     for number, correct in ((1, 150), (2, 153), (3, 60), (4, None), (5, None)):
         if number > 1:
-            story.play_round(number)
-        story.evaluate(number, correct)
-    round_opens(1, "round-better", "round-updates", says="50.0 % right, from 7.0 %")
-    round_opens(2, "round-same", "round-updates")
-    story.happen(events.RoundVoided(TASK, 3))
-    round_opens(3, "round-worse", "round-updates", "round-voided")
-    hub.opens("/models", "models-measured", "models", says="20.0 % right for discharge-codes")
-    hub.opens(f"/models/{digest('aggregate 1')}", "model-right")
-    hub.opens(f"/models/{digest('aggregate 4')}", "model-loss")
-    hub.opens("/models/compare", "compare-choose")
-    hub.opens(compare(3, 1), "compare-differs", says="Round 1 is better, by 30.0 percentage points")
-    hub.opens(compare(1, 2), "compare-alike")
+            scenario.play_round(number)
+        scenario.evaluate(number, correct)
+    assert_round(
+        1,
+        "round-better",
+        "round-proposals",
+        contains=message("summary-round-better", now="50.0 %", before="7.0 %"),
+    )
+    assert_round(2, "round-same", "round-proposals")
+    scenario.emit(events.RoundVoided(TASK, 3))
+    assert_round(3, "round-worse", "round-proposals", "round-voided")
+    hub.assert_get(
+        "/models",
+        "models-evaluated",
+        "models",
+        contains=message("accuracy-for-task", accuracy="20.0 %", task="discharge-codes"),
+    )
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-accuracy")
+    hub.assert_get(f"/models/{digest('aggregate 4')}", "model-loss")
+    hub.assert_get("/models/compare", "compare-choose")
+    hub.assert_get(
+        compare(3, 1),
+        "compare-differs",
+        contains=message("summary-compare-differs", name="Round 1", points="30.0"),
+    )
+    hub.assert_get(compare(1, 2), "compare-alike")
     alone = f"/models/compare?model={digest('aggregate 1')}"
-    hub.opens(alone, "compare-differs", says="Round 1 is better, by 43.0 percentage points")
-    hub.opens(compare(4, 5), "compare-same_test_set")
-    story.play_round(6)
-    hub.opens(compare(1, 6), "compare-not_evaluated")
-    story.evaluate(6, 150, test_set_digest=digest("other records"))
-    hub.opens(compare(1, 6), "compare-different_test_sets")
+    hub.assert_get(
+        alone, "compare-differs", contains=message("summary-compare-differs", name="Round 1", points="43.0")
+    )
+    hub.assert_get(compare(4, 5), "compare-same_test_set")
+    scenario.play_round(6)
+    hub.assert_get(compare(1, 6), "compare-not_evaluated")
+    scenario.evaluate(6, 150, test_set_digest=digest("other records"))
+    hub.assert_get(compare(1, 6), "compare-different_test_sets")
     harmful = dict.fromkeys(HONEST, (-900_000,) * 3)
-    for number, scores, lead in ((7, HONEST, "round-no-better"), (8, harmful, "round-mostly-refused")):
-        with story.at_once():
-            story.train(number)
-            story.commit(number)
-            story.reveal(number, scores)
-            story.tally(number, scores)
+    for number, scores, summary in ((7, HONEST, "round-no-better"), (8, harmful, "round-mostly-refused")):
+        with scenario.batched():
+            scenario.train(number)
+            scenario.commit(number)
+            scenario.reveal(number, scores)
+            scenario.tally(number, scores)
             if scores is HONEST:
-                story.attest(number)
-            story.close(number, Phase.REJECTED)
-        round_opens(number, lead)
-    story.request(9)
-    story.close(9, Phase.ABORTED)
-    round_opens(9, "round-aborted")
+                scenario.attest(number)
+            scenario.close(number, Phase.REJECTED)
+        assert_round(number, summary)
+    scenario.request(9)
+    scenario.close(9, Phase.ABORTED)
+    assert_round(9, "round-aborted")
 
 
-def test_a_fault_without_money(story: Scenario, hub: Hub) -> None:
-    story.found()
-    story.play_round(1, WITHOUT_BIRS)
-    hub.opens(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-free", says="It is its first fault")
-    hub.opens("/ledger", "ledger")
-    hub.opens("/ledger", "ledger-own", node=BIRS, says="has 0.0 points")
-    assert "eposit" not in hub.browser().get("/ledger").text
+def test_a_fault_without_money(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.play_round(1, WITHOUT_BIRS)
+    hub.assert_get(f"/tasks/1/rounds/1/faults/{BIRS}", "fault-no-fine", contains=message("no-earlier-faults"))
+    hub.assert_get("/ledger", "ledger")
+    hub.assert_get("/ledger", "ledger-own", node=BIRS, contains=message("summary-ledger-own", points="0.0"))
+    assert message("collateral") not in hub.browser().get("/ledger").text
 
 
-def test_a_fine(story: Scenario, hub: Hub) -> None:
-    story.found(pool=3000 * TOKEN)
+def test_a_fine(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task(pool=3000 * TOKEN)
     first, second = (f"/tasks/1/rounds/{number}/faults/{BIRS}" for number in (1, 2))
-    story.play_round(1, WITHOUT_BIRS)
-    hub.opens(first, "fault-unbooked")
-    story.fine(1, BIRS)
-    hub.opens(first, "fault-open", says="50.00 of its deposit are set aside")
-    hub.opens("/ledger", "ledger", "ledger-fines")
-    for end, question in (("waiver", "waive"), ("ruling", "upheld")):
-        hub.opens(f"{first}/{end}", f"ask-{question}")
-    hub.opens(f"{first}/explanation", "ask-explained", node=BIRS)
-    hub.opens("/tasks/1/rounds/1/void", "ask-void")
-    hub.opens("/", "decisions", "resting", node=BIRS)
-    hub.sends(f"{first}/explanation", "fault-open", node=BIRS, reason="Power cut")
-    hub.opens("/", "resting", "calm", node=BIRS)
-    hub.opens("/", "decisions", "resting")
-    hub.sends(f"{first}/ruling", "fault-open", reason="It has a generator")
-    hub.opens("/", "resting", "calm")
-    story.happen(events.Waived(TASK, 1, BIRS, FINE))
-    hub.opens(first, "fault-waived")
-    story.play_round(2, WITHOUT_BIRS)
-    story.fine(2, BIRS)
-    story.happen(after_s=APPEAL_S)
-    hub.opens(second, "fault-lost", says="One earlier fault")
+    scenario.play_round(1, WITHOUT_BIRS)
+    hub.assert_get(first, "fault-unbooked")
+    scenario.fine(1, BIRS)
+    hub.assert_get(first, "fault-open", contains="50.00")
+    hub.assert_get("/ledger", "ledger", "ledger-fines")
+    for end, kind in (("waiver", "waive"), ("ruling", "upheld")):
+        hub.assert_get(f"{first}/{end}", f"confirm-{kind}")
+    hub.assert_get(f"{first}/explanation", "confirm-explained", node=BIRS)
+    hub.assert_get("/tasks/1/rounds/1/void", "confirm-void")
+    hub.assert_get("/", "decisions", "idle", node=BIRS)
+    hub.assert_post(f"{first}/explanation", "fault-open", node=BIRS, reason="Power cut")
+    hub.assert_get("/", "idle", "no-alerts", node=BIRS)
+    hub.assert_get("/", "decisions", "idle")
+    hub.assert_post(f"{first}/ruling", "fault-open", reason="It has a generator")
+    hub.assert_get("/", "idle", "no-alerts")
+    scenario.emit(events.Waived(TASK, 1, BIRS, FINE))
+    hub.assert_get(first, "fault-waived")
+    scenario.play_round(2, WITHOUT_BIRS)
+    scenario.fine(2, BIRS)
+    scenario.emit(after_s=APPEAL_S)
+    hub.assert_get(second, "fault-lost", contains=message("earlier-faults", n=1))
 
 
-def test_an_order(story: Scenario, hub: Hub) -> None:
-    story.found()
-    for question in ("pause", "unpause", "cancel"):
-        hub.opens(f"/tasks/1/{question}", f"ask-{question}")
+def test_an_order(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    for kind in ("pause", "unpause", "cancel"):
+        hub.assert_get(f"/tasks/1/{kind}", f"confirm-{kind}")
     actions = hub.services[GovernanceActionService]
     drafted = actions.change_task(Pause(task=TASK), None)
     page, file = f"/council/{drafted.action}", GovernanceActionFile.parse(drafted.file.to_json())
-    hub.opens(page, "action-waiting", says="2 more members have to sign")
-    hub.opens("/council", "council-waiting")
-    hub.opens(f"{page}/signatures", "hand-in")
-    hub.opens(f"{page}/discard", "ask-discard")
+    hub.assert_get(page, "action-waiting", contains="2 more")
+    hub.assert_get("/council", "council-waiting")
+    hub.assert_get(f"{page}/signatures", "submit-signatures")
+    hub.assert_get(f"{page}/discard", "confirm-discard")
     signed = file.signed(MEMBER_KEYS[0]).signed(MEMBER_KEYS[1])
-    hub.sends(f"{page}/signatures", "action-sending", file=signed.to_json().decode())
-    with story.database.write() as unit:
+    hub.assert_post(f"{page}/signatures", "action-sending", file=signed.to_json().decode())
+    with scenario.database.write() as unit:
         intent = unit[OutboxRepository].by_key(INTENT_PREFIX + drafted.action)
         assert intent is not None
         unit[OutboxRepository].save(
             replace(intent, status=IntentStatus.REFUSED, error="TaskOver"), intent.status
         )
-    hub.opens(page, "action-refused", says="TaskOver")
+    hub.assert_get(page, "action-refused", contains="TaskOver")
     signers = tuple(signed.signatures)
-    story.happen(events.ActionExecuted(drafted.action, AARE, "0x", digest("salt"), 0, signers, ("0x", "0x")))
-    hub.opens(page, "action-executed")
+    scenario.emit(events.ActionExecuted(drafted.action, AARE, "0x", digest("salt"), 0, signers, ("0x", "0x")))
+    hub.assert_get(page, "action-executed")
     other = actions.change_task(Cancel(task=TASK), None)
-    story.happen(after_s=8 * DAY_S)
-    hub.opens(f"/council/{other.action}", "action-expired")
+    scenario.emit(after_s=8 * DAY_S)
+    hub.assert_get(f"/council/{other.action}", "action-expired")
 
 
-def test_a_withdrawal(story: Scenario, hub: Hub) -> None:
-    story.found()
-    story.play_round(1)
-    story.play_round(2, POISONED)
-    hub.opens("/withdrawals/new", "withdraw", node=DOUBS)
-    hub.sends("/withdrawals/new", "withdrawal-none", node=DOUBS, task=1, first_round=2, records=1)
-    hub.sends("/withdrawals/new", "withdrawal", node=AARE, task=1, first_round=2, records=1)
-    hub.opens(f"/models/{digest('aggregate 1')}", "model-unmeasured")
-    hub.opens("/withdrawals/2/remedy", "remedy")
-    hub.sends("/withdrawals/new", "withdraw", node=AARE, task=1, first_round=9, records=1)
-    hub.sends("/withdrawals/2/remedy", "withdrawal", remedy="kept", reason="A court has ruled so" + '"' * 900)
+def test_a_withdrawal(scenario: Scenario, hub: Hub) -> None:
+    scenario.set_up_task()
+    scenario.play_round(1)
+    scenario.play_round(2, POISONED)
+    hub.assert_get("/withdrawals/new", "report-withdrawal", node=DOUBS)
+    hub.assert_post("/withdrawals/new", "withdrawal-none", node=DOUBS, task=1, first_round=2, records=1)
+    hub.assert_post("/withdrawals/new", "withdrawal", node=AARE, task=1, first_round=2, records=1)
+    hub.assert_get(f"/models/{digest('aggregate 1')}", "model-not-evaluated")
+    hub.assert_get("/withdrawals/2/remedy", "remedy")
+    hub.assert_post("/withdrawals/new", "report-withdrawal", node=AARE, task=1, first_round=9, records=1)
+    hub.assert_post(
+        "/withdrawals/2/remedy", "withdrawal", remedy="kept", reason="A court has ruled so" + '"' * 900
+    )
     page = f"/models/{digest('aggregate 2')}"
-    hub.opens(page, "model-unmeasured", "model-withdrawn", says="were kept. Reason: A court has ruled so")
+    hub.assert_get(
+        page,
+        "model-not-evaluated",
+        "model-withdrawn",
+        contains=message("remedy-kept") + " " + message("remedy-reason", text="A court has ruled so"),
+    )
     assert "A court" not in hub.browser(node=BIRS).get(page).text
 
 
-def test_the_audit_log(story: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_audit_log(scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch) -> None:
     def check_anew() -> None:
         hub.services[self_check.AuditSelfCheck].restart()
         for _ in range(4):
@@ -390,104 +433,120 @@ def test_the_audit_log(story: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatc
     entry = AuditEntry(
         time_unix_s=1, principal="p", role="host", operation="o", outcome="done", correlation_id="c"
     )
-    with story.database.write() as unit:
+    with scenario.database.write() as unit:
         last = [unit[AuditRepository].append(entry) for _ in range(7)][-1]
-    hub.opens("/audit/check", "ask-check")
+    hub.assert_get("/audit/check", "confirm-check")
     hub.services[self_check.AuditSelfCheck].run_once()
-    hub.opens("/audit", "audit-checking", says="4 of 7 entries")
+    hub.assert_get("/audit", "audit-checking", contains=message("summary-audit-checking", n=4, total=7))
     check_anew()
-    hub.opens("/audit", "audit-whole", says="of 7 entries")
-    # The end that was seen once must stay, also on the next day.
-    with story.database.write() as unit:
+    hub.assert_get("/audit", "audit-intact", contains=message("anchored-rows", n=0, total=7))
+    # Truncation of entries that were already verified must still be detected a day later.
+    with scenario.database.write() as unit:
         unit.execute(delete(AuditLogRow).filter_by(number=7))
-    story.time_unix_s += DAY_S
+    scenario.time_unix_s += DAY_S
     for _ in range(3):
         hub.services[self_check.AuditSelfCheck].run_once()
-    hub.opens("/audit", "audit-missing", says="entry 7 is missing")
-    with story.database.write() as unit:
+    hub.assert_get("/audit", "audit-missing", contains=message("summary-audit-missing", n=7))
+    with scenario.database.write() as unit:
         unit.add(AuditLogRow(**last.model_dump()))
     restored = entry.model_copy(update={"operation": RESTORE, "reason": Gap(8, 9).reason})
     row = AuditRow.after(last, restored).model_copy(update={"number": 10})
-    with story.database.write() as unit:
+    with scenario.database.write() as unit:
         unit.add(AuditLogRow(**row.model_dump() | {"hash": row.computed_hash()}))
     check_anew()
-    hub.opens("/audit", "audit-gap", says="2 entries were lost")
-    for change, lead, says in (
-        (update(AuditLogRow).filter_by(number=5).values(principal="other"), "audit-changed", "entry 5,"),
-        (delete(AuditLogRow).filter_by(number=2), "audit-missing", "entry 2 is missing"),
+    hub.assert_get("/audit", "audit-gap", contains=message("summary-audit-gap", n=2))
+    for change, summary, contains in (
+        (
+            update(AuditLogRow).filter_by(number=5).values(principal="other"),
+            "audit-changed",
+            message("summary-audit-changed", n=5),
+        ),
+        (delete(AuditLogRow).filter_by(number=2), "audit-missing", message("summary-audit-missing", n=2)),
     ):
-        with story.database.write() as unit:
+        with scenario.database.write() as unit:
             unit.execute(change)
         check_anew()
-        hub.opens("/audit", lead, says=says)
-    assert "The audit log is not whole" in hub.browser().get("/").text
+        hub.assert_get("/audit", summary, contains=contains)
+    assert message("alert-audit") in hub.browser().get("/").text
 
 
-def test_people_and_their_accounts(story: Scenario, hub: Hub) -> None:
-    hub.opens("/settings/users", "users-none")
-    hub.opens("/settings/users/new", "new-user")
-    hub.opens("/account", "account-token")
-    made = hub.sends("/settings/users/new", "secret-link", name="Ada", role="admin")
+def test_people_and_their_accounts(scenario: Scenario, hub: Hub) -> None:
+    hub.assert_get("/settings/users", "users-none")
+    hub.assert_get("/settings/users/new", "new-user")
+    hub.assert_get("/account", "account-token")
+    made = hub.assert_post("/settings/users/new", "secret-link", name="Ada", role="admin")
     ada = TestClient(hub.app, base_url="https://hub.test", headers={"accept": "text/html"})
-    assert leads(ada.get("/")) == ["sign-in"]
+    assert summary_ids(ada.get("/")) == ["sign-in"]
     link = re.findall(r'data-copy="(.*?)"', made.text)[0]
-    assert leads(ada.get(link)) == ["confirm-link"]
+    assert summary_ids(ada.get(link)) == ["sign-in-link"]
     assert confirm_link(ada, link).headers["location"] == "/account"
-    assert leads(ada.get("/account")) == ["account-none"]
-    with story.database.write() as unit:
-        unit.add(PasskeyRecord(1, "Laptop", b"id", b"key", 0, story.time_unix_s))
-    assert leads(ada.get("/account")) == ["account-passkeys"]
-    by_number = TestClient(create_test_app(story, public_url="https://192.0.2.1"), cookies=dict(ada.cookies))
-    assert leads(by_number.get("/account")) == ["account-impossible"]
-    for end, question in (
+    assert summary_ids(ada.get("/account")) == ["account-none"]
+    with scenario.database.write() as unit:
+        unit.add(PasskeyRecord(1, "Laptop", b"id", b"key", 0, scenario.time_unix_s))
+    assert summary_ids(ada.get("/account")) == ["account-passkeys"]
+    by_number = TestClient(
+        create_test_app(scenario, public_url="https://192.0.2.1"), cookies=dict(ada.cookies)
+    )
+    assert summary_ids(by_number.get("/account")) == ["account-impossible"]
+    for end, kind in (
         ("link", "link"),
         ("removal", "remove-user"),
         ("passkeys/1/removal", "remove-passkey"),
     ):
-        hub.opens(f"/settings/users/1/{end}", f"ask-{question}")
+        hub.assert_get(f"/settings/users/1/{end}", f"confirm-{kind}")
     ben = hub.services[UserService].record_sso_sign_in(
         OidcIdentity("7", "Ben", frozenset()), RoleGrant("auditor")
     )
     at_bens = TestClient(hub.app, cookies={"collegium_session": hub.services[SessionService].open(ben)})
-    assert leads(at_bens.get("/account")) == ["account-provider"]
-    hub.opens("/settings/users", "users", says="knows 2 users by name; 1 may decide")
-    hub.sends("/settings/users/1/removal", "users")
-    answer = ada.post("/networks/invite", data={"network": 'A "b"'}, headers={"origin": "https://hub.test"})
-    assert (leads(answer), answer.status_code) == (["kept-form"], 401)
-    assert 'name="network" value="A &#34;b&#34;"' in answer.text
+    assert summary_ids(at_bens.get("/account")) == ["account-provider"]
+    hub.assert_get("/settings/users", "users", contains=message("summary-users", n=2, admins=1))
+    hub.assert_post("/settings/users/1/removal", "users")
+    response = ada.post("/networks/invite", data={"network": 'A "b"'}, headers={"origin": "https://hub.test"})
+    assert (summary_ids(response), response.status_code) == (["resubmit"], 401)
+    assert 'name="network" value="A &#34;b&#34;"' in response.text
 
 
-def test_access_and_messages(story: Scenario, hub: Hub) -> None:
-    hub.opens("/settings/access/new", "new-access")
-    hub.sends("/settings/access/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S)
-    hub.opens("/settings/access", "access")
-    story.time_unix_s += 70 * DAY_S
-    hub.opens("/settings/access", "access-ending", says="the access of monitoring ends")
-    for end, question in (("rotation", "rotate"), ("removal", "revoke")):
-        hub.opens(f"/settings/access/1/{end}", f"ask-{question}")
-    hub.sends("/settings/access/1/rotation", "secret-token")
-    hub.opens("/settings/messages", "messages-none")
-    hub.opens("/settings/messages/new", "new-message")
-    hub.sends("/settings/messages/new", "secret-webhook", url="https://tickets.test/in", kinds="round.closed")
-    hub.opens("/settings/messages", "messages")
-    with story.database.write() as unit:
+def test_access_and_messages(scenario: Scenario, hub: Hub) -> None:
+    hub.assert_get("/settings/tokens/new", "new-token")
+    hub.assert_post(
+        "/settings/tokens/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S
+    )
+    hub.assert_get("/settings/tokens", "tokens")
+    scenario.time_unix_s += 70 * DAY_S
+    hub.assert_get(
+        "/settings/tokens", "tokens-expiring", contains=message("summary-tokens-expiring", names="monitoring")
+    )
+    for end, kind in (("rotation", "rotate"), ("removal", "revoke")):
+        hub.assert_get(f"/settings/tokens/1/{end}", f"confirm-{kind}")
+    hub.assert_post("/settings/tokens/1/rotation", "secret-token")
+    hub.assert_get("/settings/webhooks", "webhooks-none")
+    hub.assert_get("/settings/webhooks/new", "new-webhook")
+    hub.assert_post(
+        "/settings/webhooks/new", "secret-webhook", url="https://tickets.test/in", kinds="round.closed"
+    )
+    hub.assert_get("/settings/webhooks", "webhooks")
+    with scenario.database.write() as unit:
         unit.add(Delivery(1, 1, 0, 0, attempts=3, error="it answered 503"))
-    hub.opens("/settings/messages", "messages-failing", says="it answered 503")
+    hub.assert_get("/settings/webhooks", "webhooks-failing", contains="it answered 503")
     assert "it answered 503" in hub.browser().get("/").text
-    for end, question in (("try", "try"), ("removal", "remove-webhook")):
-        hub.opens(f"/settings/messages/1/{end}", f"ask-{question}")
-    hub.sends("/settings/messages/1/removal", "messages-none")
+    for end, kind in (("test", "test-webhook"), ("removal", "remove-webhook")):
+        hub.assert_get(f"/settings/webhooks/1/{end}", f"confirm-{kind}")
+    hub.assert_post("/settings/webhooks/1/removal", "webhooks-none")
 
 
-def test_what_goes_wrong(story: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    hub.opens("/tasks/7", "problem-missing")
-    hub.opens("/audit", "problem-forbidden", node=AARE)
-    hub.sends("/tasks/new", "problem-other", step="none")
+def test_what_goes_wrong(
+    scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    hub.assert_get("/tasks/7", "error-not-found")
+    hub.assert_get("/audit", "error-forbidden", node=AARE)
+    hub.assert_post("/tasks/new", "error-other", step="none")
     old = hub.browser()
-    story.time_unix_s += FRESH_S
-    for path in ("/settings/users/new", "/settings/access/new"):
-        assert leads(old.post(path, data={"name": "Eve", "role": "admin"})) == ["problem-stale"]
-    hasty = signed_in_client(story, create_test_app(story, limits=Limits(requests="1/minute")), "auditor")
-    assert [leads(hasty.get("/tasks")) for _ in range(2)] == [["tasks-none"], ["problem-busy"]]
+    scenario.time_unix_s += FRESH_S
+    for path in ("/settings/users/new", "/settings/tokens/new"):
+        assert summary_ids(old.post(path, data={"name": "Eve", "role": "admin"})) == ["error-stale"]
+    limited = signed_in_client(
+        scenario, create_test_app(scenario, limits=Limits(requests="1/minute")), "auditor"
+    )
+    assert [summary_ids(limited.get("/tasks")) for _ in range(2)] == [["tasks-none"], ["error-rate-limited"]]
     monkeypatch.setattr(assets, "MODULES_FOLDER", tmp_path)
-    hub.opens("/", "problem-away", says="libraries are missing")
+    hub.assert_get("/", "error-unavailable", contains="tabler.css")

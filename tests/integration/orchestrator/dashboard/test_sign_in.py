@@ -1,4 +1,4 @@
-"""Who gets into the dashboard, and who does not: tokens, links, cookies, forms of other sites."""
+"""Dashboard authentication: API tokens, sign-in links, session cookies and CSRF protection."""
 
 import json
 import time
@@ -20,19 +20,19 @@ from orchestrator.dashboard.html_route import RETURN_COOKIE, SESSION_COOKIE
 from orchestrator.identity.sessions import SESSION_S, TICKET_S, SessionService
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from tests.support.dashboard_scenario import Scenario, create_test_app
+from tests.support.dashboard_scenario import Scenario, create_test_app, message
 from tests.support.orchestrator_double_rig import confirm_link
 
 ORIGIN = "http://hub.test"
 
 
 @pytest.fixture
-def browser(story: Scenario) -> TestClient:
-    return TestClient(create_test_app(story), base_url=ORIGIN, follow_redirects=False)
+def browser(scenario: Scenario) -> TestClient:
+    return TestClient(create_test_app(scenario), base_url=ORIGIN, follow_redirects=False)
 
 
-def _token(story: Scenario, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
-    return TokenService(story.database, story).issue(role, f"an-{role}", expires_unix_s)
+def _token(scenario: Scenario, role: Role = "auditor", expires_unix_s: int | None = None) -> str:
+    return TokenService(scenario.database, scenario).issue(role, f"an-{role}", expires_unix_s)
 
 
 def _sign_in(browser: TestClient, token: str, origin: str | None = ORIGIN) -> httpx.Response:
@@ -44,36 +44,36 @@ def _first_page(browser: TestClient) -> httpx.Response:
 
 
 @pytest.mark.parametrize("role", ["auditor", "admin"])
-def test_a_token_opens_a_session(story: Scenario, browser: TestClient, role: Role) -> None:
-    token = _token(story, role)
-    answer = _sign_in(browser, token)
-    assert (answer.status_code, answer.headers["location"]) == (303, "/")
-    cookie = answer.headers["set-cookie"].lower()
+def test_a_token_opens_a_session(scenario: Scenario, browser: TestClient, role: Role) -> None:
+    token = _token(scenario, role)
+    response = _sign_in(browser, token)
+    assert (response.status_code, response.headers["location"]) == (303, "/")
+    cookie = response.headers["set-cookie"].lower()
     assert "httponly" in cookie
     assert "samesite=strict" in cookie
     assert token.lower() not in cookie
     assert _first_page(browser).status_code == 200
 
 
-def test_the_cookie_is_secure_over_tls(story: Scenario) -> None:
-    browser = TestClient(create_test_app(story), base_url="https://hub.test", follow_redirects=False)
-    answer = _sign_in(browser, _token(story), "https://hub.test")
-    assert "; secure" in answer.headers["set-cookie"].lower()
+def test_the_cookie_is_secure_over_tls(scenario: Scenario) -> None:
+    browser = TestClient(create_test_app(scenario), base_url="https://hub.test", follow_redirects=False)
+    response = _sign_in(browser, _token(scenario), "https://hub.test")
+    assert "; secure" in response.headers["set-cookie"].lower()
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "collegium_" + "x" * 43, "ü" * 50])
 def test_a_wrong_token_opens_nothing(browser: TestClient, token: str) -> None:
-    answer = _sign_in(browser, token)
-    assert answer.status_code == 401
-    assert "set-cookie" not in answer.headers
-    assert "not known" in answer.text
-    assert token == "" or token not in answer.text
+    response = _sign_in(browser, token)
+    assert response.status_code == 401
+    assert "set-cookie" not in response.headers
+    assert message("error-unauthenticated") in response.text
+    assert token == "" or token not in response.text
 
 
-def test_a_coordinator_may_not_look(story: Scenario, browser: TestClient) -> None:
-    answer = _sign_in(browser, _token(story, "coordinator"))
-    assert answer.status_code == 401
-    assert "admin or operator or auditor" in answer.text
+def test_a_coordinator_may_not_look(scenario: Scenario, browser: TestClient) -> None:
+    response = _sign_in(browser, _token(scenario, "coordinator"))
+    assert response.status_code == 401
+    assert "admin or operator or auditor" in response.text
 
 
 @pytest.mark.parametrize(
@@ -88,8 +88,10 @@ def test_a_coordinator_may_not_look(story: Scenario, browser: TestClient) -> Non
         "//hub.test",
     ],
 )
-def test_a_form_of_another_site_is_refused(story: Scenario, browser: TestClient, origin: str | None) -> None:
-    token = _token(story)
+def test_a_form_of_another_site_is_refused(
+    scenario: Scenario, browser: TestClient, origin: str | None
+) -> None:
+    token = _token(scenario)
     assert _sign_in(browser, token, origin).status_code == 403
     assert SESSION_COOKIE not in browser.cookies
     assert _sign_in(browser, token).status_code == 303
@@ -102,8 +104,8 @@ def test_an_oversized_form_is_refused(browser: TestClient) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/ledger", "/tasks/1", "/audit/log.jsonl", "/stream"])
-def test_nothing_is_shown_without_a_session(story: Scenario, browser: TestClient, path: str) -> None:
-    story.found()
+def test_nothing_is_shown_without_a_session(scenario: Scenario, browser: TestClient, path: str) -> None:
+    scenario.set_up_task()
     to_a_page = browser.get(path, headers={"accept": "text/html"})
     assert (to_a_page.status_code, to_a_page.headers["location"]) == (303, "/login")
     to_a_script = browser.get(path)
@@ -121,47 +123,47 @@ def test_nothing_is_shown_without_a_session(story: Scenario, browser: TestClient
     ],
 )
 def test_after_signing_in_comes_the_page_that_was_wanted(
-    story: Scenario, browser: TestClient, wanted: str, back: str
+    scenario: Scenario, browser: TestClient, wanted: str, back: str
 ) -> None:
     if wanted == back:
         browser.get(wanted, headers={"accept": "text/html"})
     else:
         browser.cookies.set(RETURN_COOKIE, wanted)
-    assert _sign_in(browser, _token(story)).headers["location"] == back
+    assert _sign_in(browser, _token(scenario)).headers["location"] == back
 
 
-def test_signing_out_ends_the_session_at_the_server(story: Scenario, browser: TestClient) -> None:
-    _sign_in(browser, _token(story))
+def test_signing_out_ends_the_session_at_the_server(scenario: Scenario, browser: TestClient) -> None:
+    _sign_in(browser, _token(scenario))
     secret = browser.cookies[SESSION_COOKIE]
     assert browser.post("/logout", headers={"origin": ORIGIN}).headers["location"] == "/login"
     browser.cookies.set(SESSION_COOKIE, secret)
     assert _first_page(browser).status_code == 303
 
 
-def test_a_session_ends_with_its_time(story: Scenario, browser: TestClient) -> None:
-    _sign_in(browser, _token(story))
-    story.time_unix_s += SESSION_S - 1
+def test_a_session_ends_with_its_time(scenario: Scenario, browser: TestClient) -> None:
+    _sign_in(browser, _token(scenario))
+    scenario.time_unix_s += SESSION_S - 1
     assert _first_page(browser).status_code == 200
-    story.time_unix_s += 1
+    scenario.time_unix_s += 1
     assert _first_page(browser).status_code == 303
 
 
-def test_a_session_never_outlives_its_token(story: Scenario, browser: TestClient) -> None:
-    _sign_in(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
-    story.time_unix_s += 60
+def test_a_session_never_outlives_its_token(scenario: Scenario, browser: TestClient) -> None:
+    _sign_in(browser, _token(scenario, expires_unix_s=scenario.time_unix_s + 60))
+    scenario.time_unix_s += 60
     assert _first_page(browser).status_code == 303
 
 
-def test_forgetting_a_tokens_name_ends_its_sessions(story: Scenario, browser: TestClient) -> None:
-    _sign_in(browser, _token(story))
-    with story.database.write() as unit:
+def test_forgetting_a_tokens_name_ends_its_sessions(scenario: Scenario, browser: TestClient) -> None:
+    _sign_in(browser, _token(scenario))
+    with scenario.database.write() as unit:
         unit.execute(delete(TokenRecord).filter_by(name="an-auditor"))
     assert _first_page(browser).status_code == 303
 
 
-def test_replacing_a_token_ends_its_sessions(story: Scenario, browser: TestClient) -> None:
-    tokens = TokenService(story.database, story)
-    token = _token(story)
+def test_replacing_a_token_ends_its_sessions(scenario: Scenario, browser: TestClient) -> None:
+    tokens = TokenService(scenario.database, scenario)
+    token = _token(scenario)
     holder = tokens.authenticate(token)
     assert holder is not None
     assert holder.token is not None
@@ -171,23 +173,23 @@ def test_replacing_a_token_ends_its_sessions(story: Scenario, browser: TestClien
     assert _first_page(browser).status_code == 303
 
 
-def test_a_cookie_is_not_an_api_token(story: Scenario, browser: TestClient) -> None:
-    _sign_in(browser, _token(story, "admin"))
+def test_a_cookie_is_not_an_api_token(scenario: Scenario, browser: TestClient) -> None:
+    _sign_in(browser, _token(scenario, "admin"))
     secret = browser.cookies[SESSION_COOKIE]
-    assert TokenService(story.database, story).authenticate(secret) is None
+    assert TokenService(scenario.database, scenario).authenticate(secret) is None
     assert browser.get("/v1/tasks", headers={"authorization": f"Bearer {secret}"}).status_code == 401
 
 
 def _ticket_url(browser: TestClient, token: str) -> str:
-    answer = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
-    assert answer.status_code == 201
-    url: str = answer.json()["url"]
-    assert answer.json()["ttl_s"] == TICKET_S
+    response = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
+    assert response.status_code == 201
+    url: str = response.json()["url"]
+    assert response.json()["ttl_s"] == TICKET_S
     return url
 
 
-def test_a_link_signs_in_once(story: Scenario, browser: TestClient) -> None:
-    url = _ticket_url(browser, _token(story))
+def test_a_link_signs_in_once(scenario: Scenario, browser: TestClient) -> None:
+    url = _ticket_url(browser, _token(scenario))
     assert confirm_link(browser, url).status_code == 303
     assert _first_page(browser).status_code == 200
     browser.cookies.clear()
@@ -196,17 +198,17 @@ def test_a_link_signs_in_once(story: Scenario, browser: TestClient) -> None:
         assert "set-cookie" not in again.headers
 
 
-def test_a_link_expires(story: Scenario, browser: TestClient) -> None:
-    url = _ticket_url(browser, _token(story))
-    story.time_unix_s += TICKET_S
+def test_a_link_expires(scenario: Scenario, browser: TestClient) -> None:
+    url = _ticket_url(browser, _token(scenario))
+    scenario.time_unix_s += TICKET_S
     assert browser.get(url).status_code == confirm_link(browser, url).status_code == 401
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
 def test_opening_a_link_neither_consumes_it_nor_signs_in(
-    story: Scenario, browser: TestClient, method: str
+    scenario: Scenario, browser: TestClient, method: str
 ) -> None:
-    url = _ticket_url(browser, _token(story))
+    url = _ticket_url(browser, _token(scenario))
     response = browser.request(method, url, headers={"origin": ORIGIN})
     assert response.status_code == 200
     assert "set-cookie" not in response.headers
@@ -215,10 +217,10 @@ def test_opening_a_link_neither_consumes_it_nor_signs_in(
 
 @pytest.mark.parametrize("origin", [None, "null", "http://evil.test", "http://hub.test.evil.test"])
 def test_another_site_cannot_replace_a_session(
-    story: Scenario, browser: TestClient, origin: str | None
+    scenario: Scenario, browser: TestClient, origin: str | None
 ) -> None:
-    _sign_in(browser, _token(story, "admin"))
-    cookie, url = browser.cookies[SESSION_COOKIE], _ticket_url(browser, _token(story))
+    _sign_in(browser, _token(scenario, "admin"))
+    cookie, url = browser.cookies[SESSION_COOKIE], _ticket_url(browser, _token(scenario))
     browser.get(url)
     form = {"ticket": url.partition("=")[2]}
     assert (
@@ -230,64 +232,64 @@ def test_another_site_cannot_replace_a_session(
 
 
 def test_a_link_is_not_an_api_token_and_its_session_ends_with_the_token(
-    story: Scenario, browser: TestClient
+    scenario: Scenario, browser: TestClient
 ) -> None:
-    url = _ticket_url(browser, _token(story, expires_unix_s=story.time_unix_s + 60))
+    url = _ticket_url(browser, _token(scenario, expires_unix_s=scenario.time_unix_s + 60))
     ticket = urlsplit(url).query.partition("=")[2]
-    assert TokenService(story.database, story).authenticate(ticket) is None
+    assert TokenService(scenario.database, scenario).authenticate(ticket) is None
     assert confirm_link(browser, url).status_code == 303
-    story.time_unix_s += 60
+    scenario.time_unix_s += 60
     assert _first_page(browser).status_code == 303
 
 
 def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
-    story: Scenario, browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    scenario: Scenario, browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("COLLEGIUM_TOKEN_FILE", raising=False)
-    order = ["dashboard-link", "--url", ORIGIN, "--json"]
-    assert "nobody_named" in CliRunner().invoke(collegium, order).stdout
+    arguments = ["dashboard-link", "--url", ORIGIN, "--json"]
+    assert "nobody_named" in CliRunner().invoke(collegium, arguments).stdout
     (empty := tmp_path / "empty").mkdir()
     monkeypatch.chdir(empty)
-    assert "--config FILE" in CliRunner().invoke(collegium, [*order, "--user", "ada"]).stdout
+    assert "--config FILE" in CliRunner().invoke(collegium, [*arguments, "--user", "ada"]).stdout
     assert list(empty.iterdir()) == []
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/elsewhere.sqlite3")
-    assert "not_migrated" in CliRunner().invoke(collegium, [*order, "--user", "ada"]).stdout
+    assert "not_migrated" in CliRunner().invoke(collegium, [*arguments, "--user", "ada"]).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
-    order += ["--user", "ada\n" + "x" * 200]
-    assert "--new-admin makes an admin" in CliRunner().invoke(collegium, order).stdout
-    link = json.loads(CliRunner().invoke(collegium, [*order, "--new-admin"]).stdout)["data"]
-    story.time_unix_s = int(time.time())
+    arguments += ["--user", "ada\n" + "x" * 200]
+    assert "--new-admin makes an admin" in CliRunner().invoke(collegium, arguments).stdout
+    link = json.loads(CliRunner().invoke(collegium, [*arguments, "--new-admin"]).stdout)["data"]
+    scenario.time_unix_s = int(time.time())
     assert confirm_link(browser, link["url"]).status_code == 303
     session = browser.app.state.services[SessionService].authenticate(browser.cookies[SESSION_COOKIE])  # type: ignore[attr-defined]
     assert (session.name, session.role, session.token) == ("ada" + "x" * 77 + " (link)", "admin", None)
     browser.cookies.clear()
     assert browser.get(link["url"]).status_code == 401, "it works once"
-    with story.database.read() as unit:
+    with scenario.database.read() as unit:
         (made,) = unit[AuditRepository].rows(1, 1)
     assert (made.operation, made.role) == ("dashboard_link", "host")
 
 
 @pytest.mark.parametrize("authorization", ["", "Bearer ", "Bearer wrong", "Basic abc"])
 def test_a_link_needs_a_token(browser: TestClient, authorization: str) -> None:
-    answer = browser.post("/dashboard/tickets", headers={"authorization": authorization})
-    assert answer.status_code == 401
-    assert answer.json()["code"] == "unauthenticated"
+    response = browser.post("/dashboard/tickets", headers={"authorization": authorization})
+    assert response.status_code == 401
+    assert response.json()["code"] == "unauthenticated"
 
 
-def test_a_coordinator_gets_no_link(story: Scenario, browser: TestClient) -> None:
-    token = _token(story, "coordinator")
-    answer = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
-    assert (answer.status_code, answer.json()["code"]) == (403, "not_allowed")
+def test_a_coordinator_gets_no_link(scenario: Scenario, browser: TestClient) -> None:
+    token = _token(scenario, "coordinator")
+    response = browser.post("/dashboard/tickets", headers={"authorization": f"Bearer {token}"})
+    assert (response.status_code, response.json()["code"]) == (403, "not_allowed")
 
 
-def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Scenario) -> None:
-    sessions = SessionService(story.database, story)
-    holder = TokenService(story.database, story).authenticate(_token(story))
+def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(scenario: Scenario) -> None:
+    sessions = SessionService(scenario.database, scenario)
+    holder = TokenService(scenario.database, scenario).authenticate(_token(scenario))
     assert holder is not None
     first, ticket = sessions.open(holder), sessions.create_link(holder).url.partition("=")[2]
 
     def kept(kind: SessionKind, text: str) -> bool:
-        with story.database.read() as unit:
+        with scenario.database.read() as unit:
             hashes = unit.scalars(select(SessionRecord.secret_hash).filter_by(kind=kind)).all()
         return sha256(text.encode()).hexdigest() in hashes
 
@@ -295,7 +297,7 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Scenario) ->
     assert kept("session", f"session:{first}")
     assert kept("ticket", f"ticket:{ticket}")
     assert not kept("session", f"ticket:{ticket}")
-    story.time_unix_s += SESSION_S
+    scenario.time_unix_s += SESSION_S
     second = sessions.open(holder)
     assert not kept("session", f"session:{first}")
     assert not kept("ticket", f"ticket:{ticket}")
@@ -306,6 +308,6 @@ def test_sessions_are_kept_hashed_and_old_ones_are_forgotten(story: Scenario) ->
         holder,
         session=opened.session,
         token_hash=None,
-        expires_unix_s=story.time_unix_s + SESSION_S,
-        signed_in_unix_s=story.time_unix_s,
+        expires_unix_s=scenario.time_unix_s + SESSION_S,
+        signed_in_unix_s=scenario.time_unix_s,
     )

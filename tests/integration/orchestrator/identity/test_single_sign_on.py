@@ -55,7 +55,7 @@ class Hub:
         answer = self.browser.post("/login/sso", headers={"origin": ORIGIN})
         assert answer.status_code == 200, answer.text
         assert self.browser.cookies[ATTEMPT_COOKIE]
-        assert "lead-to-provider" in answer.text
+        assert "summary-to-provider" in answer.text
         found = re.search(r'id="go" href="([^"]+)"', answer.text)
         assert found is not None
         return found[1].replace("&amp;", "&")
@@ -107,7 +107,7 @@ def come_back(hub: Hub, url: str) -> httpx.Response:
 def test_an_admin_signs_in_and_out(hub: Hub) -> None:
     answer = come_back(hub, sign_in_at_provider(hub.begin(), "ada"))
     assert answer.status_code == 200, answer.text
-    assert "lead-signed-in" in answer.text
+    assert "summary-signed-in" in answer.text
     cookies = {each.split("=")[0]: each.lower() for each in answer.headers.get_list("set-cookie")}
     assert "samesite=strict" in cookies[SESSION_COOKIE]
     assert "httponly" in cookies[SESSION_COOKIE]
