@@ -72,7 +72,7 @@ def expected_seed(
         event: The next event of that block.
 
     Raises:
-        Disagreement: The draw is too early or missing, or the source of randomness reports another seed.
+        MismatchError: The draw is too early or missing, or the source of randomness reports another seed.
     """
     if facts.block_semantics.numbers_match and not facts.deployment.has_custom_randomness:
         compare.require("the draw comes after the seed's block", block > seed_block, round_number)

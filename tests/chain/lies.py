@@ -74,5 +74,6 @@ def about_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFact
             [(str(call), 1)] if call.function == "balanceOf" else others(str(call), facts.view_results[call])
         )
         yield from (
-            (label, replace(facts, answers={**facts.view_results, call: other})) for label, other in changed
+            (label, replace(facts, view_results={**facts.view_results, call: other}))
+            for label, other in changed
         )
