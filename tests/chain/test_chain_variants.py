@@ -1,4 +1,4 @@
-"""What docs/how-to/chains.md promises: an old EVM, a custom source of randomness, and Arbitrum-like chains."""
+"""Deployment and verification on unusual chains, and with a custom source of randomness."""
 
 import os
 import re

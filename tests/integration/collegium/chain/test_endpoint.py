@@ -1,6 +1,4 @@
-"""An RPC endpoint that trickles, hangs, redirects or answers nonsense holds nobody for longer than its
-timeout, and where there is another, nobody at all.
-"""
+"""RPC endpoints that are slow, hostile or unavailable, served over real sockets."""
 
 import gzip
 import socket
