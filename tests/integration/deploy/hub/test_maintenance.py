@@ -47,7 +47,7 @@ class Around:
         keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
         return None if self.online is None else SuperLinkNodes(keys=keys, online=self.online)
 
-    def number(self, _method: str, *_: object) -> int:
+    def request_int(self, _method: str, *_: object) -> int:
         """The balance, as the chain tells it."""
         return 7 * expiry_checks.ROUND_GAS * self.rounds_of_gas
 
