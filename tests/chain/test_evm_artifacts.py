@@ -8,8 +8,9 @@ from typing import get_args
 import pytest
 
 from contracts.protocol import abi
+from tests.support.paths import REPOSITORY
 
-PROJECT = Path(abi.__file__).parent / "evm"
+PROJECT = REPOSITORY / "contracts/evm"
 ARTIFACTS = PROJECT / "artifacts"
 LIBRARY = "0x" + "ab" * 20
 RUNTIME_LIMIT_BYTES = 24_576

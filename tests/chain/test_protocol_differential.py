@@ -7,12 +7,11 @@ which a failure names: ``play(seed)`` repeats it. ``make check-deep`` (COLLEGIUM
 import os
 import re
 from collections import Counter
-from pathlib import Path
 from random import Random
 from typing import Any, get_args
 
 from contracts.digests import ZERO_DIGEST, format_digest
-from contracts.protocol import abi, governance_actions, messages, views
+from contracts.protocol import governance_actions, messages, views
 from contracts.protocol.events import Event
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, ZERO_ADDRESS
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS as LIMIT
@@ -23,6 +22,7 @@ from contracts.protocol.terms import DAY_S, Terms
 from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
 from tests.chain.twins import Twins
+from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import digest, terms_with
 
 SEQUENCES, STEPS = (2_000 if os.environ.get("COLLEGIUM_DEEP") == "1" else 20), 200
@@ -407,7 +407,7 @@ def play(seed: int) -> Counter[str]:
 
 
 def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
-    errors = re.findall(r"^error (\w+)", (Path(abi.__file__).parent / "evm/src/Errors.sol").read_text(), re.M)
+    errors = re.findall(r"^error (\w+)", (REPOSITORY / "contracts/evm/src/Errors.sol").read_text(), re.M)
     # Where no sequence comes to, nothing is compared.
     missing = {
         *errors,

@@ -1,4 +1,4 @@
-"""docs/reference/protocol.md is enough for a stranger: its lists are the ABI's, and its arithmetic gives our bytes."""
+"""Checks the protocol reference against the ABI, and runs its aggregation code against ours."""
 
 import re
 from collections.abc import Iterator
