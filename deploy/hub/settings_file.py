@@ -1,4 +1,4 @@
-"""Generation of a new hub.toml and of ``docs/reference/hub-settings.md``, both from the ``Settings`` model."""
+"""Generates hub.toml and ``docs/reference/hub-settings.md``, both from the ``Settings`` model."""
 
 import os
 import sys
@@ -22,7 +22,8 @@ _PAGE = """\
 
 `make tables` generates this page from `orchestrator/settings.py`.
 
-The hub has one settings file, `hub.toml`, which [`collegium hub init`](../how-to/deploy-hub.md) writes. Commands use the
+The hub has one settings file, `hub.toml`, which [`collegium hub init`](../how-to/deploy-hub.md) writes.
+Commands use the
 file given by `--config`, then by `COLLEGIUM_CONFIG`, and otherwise `/etc/collegium/hub.toml`.
 
 * Relative paths are resolved against the file's folder. Unknown settings are rejected.

@@ -1,4 +1,4 @@
-"""The systemd units of a node and of a hospital. ``docs/explanation/sandboxing.md`` explains their restrictions."""
+"""The systemd units of a node and of a hospital (see ``docs/explanation/sandboxing.md``)."""
 
 import os
 import sys

@@ -11,7 +11,7 @@ from collegium.cli.main import app
 from collegium.system.settings_file import read_values
 from contracts.protocol.signatures import derive_address, new_private_key
 from deploy.demo.ports import free_ports
-from orchestrator.settings import Settings, settings_of
+from orchestrator.settings import Settings, build_settings
 from tests.chain.anvil import Anvil
 from tests.chain.world import MEMBERS, write_key
 
@@ -33,7 +33,7 @@ class HubFolder:
     @property
     def settings(self) -> Settings:
         """What that says."""
-        return settings_of(read_values(self.config, Settings.model_fields), self.config)
+        return build_settings(read_values(self.config, Settings.model_fields), self.config)
 
     def options(self) -> list[str]:
         """What a new hub is told, but for its contracts."""

@@ -1,4 +1,4 @@
-"""``docs/how-to/deploy-network.md``, command by command: two networks of two hospitals, until the adapter is home.
+"""``docs/how-to/deploy-network.md``, command by command: two networks of two hospitals.
 
 The page speaks of the network aurora and of hospital-1; for the others, these names are replaced.
 """
