@@ -58,7 +58,7 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
         names = unit[NameRepository].names()
         found = unit[ProjectionRepository].nodes(str(after), paging.limit + 1)
         views = [build_node_response(unit, state, names.get(state.node)) for state in found]
-    return _NODES.response(Page.from_rows(views, paging.limit, lambda view: (view.node,)))
+    return _NODES.to_response(Page.from_rows(views, paging.limit, lambda view: (view.node,)))
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
