@@ -384,8 +384,8 @@ def _ignore_database_errors() -> Iterator[None]:
 def _require_final_weights(spec: TaskSpec, view: RoundView) -> None:
     """Refuse to attest an aggregate whose weights the hub could have chosen by withholding scores.
 
-    A missing score moves an effect towards 0. The contracts do not know the aggregation rule, so it is the
-    voters who let such a round abort.
+    A missing score pulls a proposal's effect towards 0. The contracts do not know the aggregation rule, so
+    the voters must make such a round abort.
     """
     if get_weighting(spec.aggregation) == "equal":
         return

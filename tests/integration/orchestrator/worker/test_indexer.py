@@ -386,7 +386,7 @@ def test_others_write_while_much_is_indexed(
         save(projection, *states)
 
     with monkeypatch.context() as patch:
-        patch.setattr(indexer, "_EVENTS_AT_ONCE", 2)
+        patch.setattr(indexer, "_EVENTS_PER_TRANSACTION", 2)
         patch.setattr(ProjectionRepository, "save", counted)
         rig.worker.indexer.run_once()
     assert at_once == [2, 2, 1]

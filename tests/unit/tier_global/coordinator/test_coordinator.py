@@ -265,7 +265,7 @@ def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
 def test_a_seal_that_stays_shut_is_opened_by_the_coordinator(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool, is_lost: bool
 ) -> None:
-    """The hub lacks the opening. The node is asked if the coordinator lacks it too, or the hub the adapter."""
+    """The hub lacks the opening. The node must open if the coordinator lacks it, or the hub the adapter."""
     node, advance = sim.chain.proposers[0], sim.chain.advance
 
     def advance_and_lose() -> None:
