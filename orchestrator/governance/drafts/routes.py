@@ -30,7 +30,7 @@ def list_task_templates(
     """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
-    return _TASK_TEMPLATES.response(
+    return _TASK_TEMPLATES.to_response(
         Page.paginate(
             task_templates, paging.after(_TASK_TEMPLATES), paging.limit, lambda each: (each.task_template,)
         )

@@ -78,7 +78,7 @@ def list_enrolments(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[EnrolmentResponse]:
     """List all enrolments, oldest first."""
-    return _ENROLMENTS.response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
+    return _ENROLMENTS.to_response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")

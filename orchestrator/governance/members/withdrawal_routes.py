@@ -67,7 +67,7 @@ def list_withdrawals(
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.database.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
-        return _WITHDRAWALS.response(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
+        return _WITHDRAWALS.to_response(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
 
 
 @router.get("/withdrawals/{withdrawal}")
