@@ -1,4 +1,4 @@
-"""What tests of every cost share: databases of the orchestrator's records, the dashboard's scenario, hosts."""
+"""Fixtures shared by all test suites: hub databases, the dashboard scenario and hosts."""
 
 import gc
 import os
