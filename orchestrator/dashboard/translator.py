@@ -54,6 +54,7 @@ class Translator:
         self.ids: list[str] = re.findall(r"^([\w-]+) =", source, re.MULTILINE)
 
     def __call__(self, message_id: str, /, **values: object) -> Markup:
+        """Return the message with this id as HTML, with `values` as its variables."""
         given = {
             name: value if type(value) is int else str(escape("—" if value is None else value))
             for name, value in values.items()

@@ -373,7 +373,7 @@ class Scenario:
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
 
     def evaluate(self, number: int, correct: int | None, **changes: Any) -> None:
-        """Record an evaluation on 300 records. Round 0 is the initial adapter; the last stratum does worst."""
+        """Record an evaluation on 300 records. Round 0 is the initial adapter."""
         shares = () if correct is None else (correct // 4 if correct < 240 else 60,) * 3
         rest = (correct or 0) - sum(shares)
         counts = (*shares, min(60, rest), rest - min(60, rest)) if shares else ()
