@@ -1,84 +1,125 @@
-"""A Collegium trainer plugin that fine-tunes with TRL's `SFTTrainer`."""
+"""A Collegium trainer plugin that fine-tunes `chat` tasks with TRL's `SFTTrainer`.
+
+Collegium calls `train` once per round at each hospital. `pyproject.toml` registers this module as `trl`.
+"""
 
 import os
+from collections.abc import Callable, Iterable, Sequence
 
+import numpy as np
 import torch
 from datasets import Dataset
+from torch.optim import AdamW
 from torch.optim.lr_scheduler import LambdaLR
-from transformers import TrainerCallback
+from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from trl import SFTConfig, SFTTrainer
 
 from contracts.adapter.manifest import Tensors
 from tier_local.training.adapters import attach
-from tier_local.training.encoding import load_tokenizer
+from tier_local.training.encoding import Example, load_tokenizer
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import learning_rate
 from tier_local.training.trainers import TrainingContext
 
+IGNORE_INDEX = -100
+"""The label of tokens that Transformers excludes from the loss."""
+
 
 def train(context: TrainingContext) -> Tensors:
-    """Train from the round's parent adapter for the task's number of steps; return the new adapter."""
-    training = context.spec.training
+    """Train the round's parent adapter for the task's number of steps.
+
+    Returns:
+        The trained adapter: float32 arrays with the same names and shapes as `context.parent`.
+
+    Raises:
+        ValueError: The task is not a `chat` task.
+    """
+    spec = context.spec
+    if spec.data.kind != "chat":
+        raise ValueError(f"the trl trainer supports only chat tasks, not {spec.data.kind}")
+
+    # Use no more CPU threads than the hospital allows.
     os.environ["TOKENIZERS_PARALLELISM"] = "false"
     torch.set_num_threads(context.threads)
+
+    # GPUs are hidden from this process if the hospital's policy forbids them.
     device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    model = load_model(context.model_folder, context.spec.base_model.precision, device)
-    adapter = attach(model, context.spec.adapter)
+    model = load_model(context.model_folder, spec.base_model.precision, device)
+    adapter = attach(model, spec.adapter)
     adapter.load(context.parent)
-    optimizer = torch.optim.AdamW(
-        list(adapter.parameters.values()), lr=training.learning_rate, weight_decay=training.weight_decay
-    )
-    first_step = (context.round_number - 1) * training.steps
-    schedule = LambdaLR(
-        optimizer, lambda step: learning_rate(training, first_step + step) / training.learning_rate
-    )
-    micro_batch = min(training.micro_batch_size or training.batch_size, training.batch_size)
+
     trainer = SFTTrainer(
         model=adapter.module,
+        args=build_config(context),
+        train_dataset=build_dataset(context.examples),
         processing_class=load_tokenizer(context.model_folder),
-        train_dataset=in_memory(context),
-        optimizers=(optimizer, schedule),
-        callbacks=[Progress(context)],
-        args=SFTConfig(
-            output_dir=str(context.folder),
-            save_strategy="no",
-            report_to="none",
-            disable_tqdm=True,
-            logging_strategy="no",
-            # The examples are already tokenized, so TRL has nothing to prepare or cache.
-            dataset_kwargs={"skip_prepare_dataset": True},
-            max_steps=training.steps,
-            per_device_train_batch_size=micro_batch,
-            gradient_accumulation_steps=training.batch_size // micro_batch,
-            activation_checkpointing=training.gradient_checkpointing,
-            max_grad_norm=training.max_grad_norm,
-            seed=int(context.seed[:8], 16),
-            bf16=False,
-        ),
+        optimizers=build_optimizer(context, adapter.parameters.values()),
+        callbacks=[ProgressCallback(context.progress)],
     )
     trainer.train()
     return adapter.extract()
 
 
-def in_memory(context: TrainingContext) -> Dataset:
-    """Build an in-memory dataset of `input_ids` and `labels`, with -100 outside the loss mask."""
+def build_config(context: TrainingContext) -> SFTConfig:
+    """Translate the task's training options into TRL's."""
+    training = context.spec.training
+    micro_batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    return SFTConfig(
+        max_steps=training.steps,
+        per_device_train_batch_size=micro_batch_size,
+        gradient_accumulation_steps=training.batch_size // micro_batch_size,
+        activation_checkpointing=training.gradient_checkpointing,
+        max_grad_norm=training.max_grad_norm,
+        seed=int(context.seed[:8], 16),  # NumPy accepts at most 32 bits.
+        bf16=False,  # TRL would otherwise enable mixed precision.
+        # The examples are already tokenized, so TRL has nothing to prepare or cache.
+        dataset_kwargs={"skip_prepare_dataset": True},
+        # Checkpoints and logs could reveal records, so save and report nothing.
+        output_dir=str(context.folder),
+        save_strategy="no",
+        logging_strategy="no",
+        report_to="none",
+        disable_tqdm=True,
+    )
+
+
+def build_dataset(examples: Sequence[Example]) -> Dataset:
+    """Build the dataset in memory: `load_dataset` would write copies of the records to a disk cache."""
     return Dataset.from_dict(
         {
-            "input_ids": [example.input_ids.tolist() for example in context.examples],
+            "input_ids": [example.input_ids.tolist() for example in examples],
             "labels": [
-                [int(token) if keep else -100 for token, keep in zip(*pair, strict=True)]
-                for pair in ((example.input_ids, example.loss_mask) for example in context.examples)
+                np.where(example.loss_mask, example.input_ids, IGNORE_INDEX).tolist() for example in examples
             ],
         }
     )
 
 
-class Progress(TrainerCallback):
-    """Reports each step to Collegium, which stops training if the hospital's policy requires it."""
+def build_optimizer(
+    context: TrainingContext, parameters: Iterable[torch.nn.Parameter]
+) -> tuple[AdamW, LambdaLR]:
+    """Create AdamW, and a scheduler that resumes the task's learning rate schedule at this round."""
+    training = context.spec.training
+    optimizer = AdamW(parameters, lr=training.learning_rate, weight_decay=training.weight_decay)
+    first_step = (context.round_number - 1) * training.steps
+    scheduler = LambdaLR(
+        optimizer, lambda step: learning_rate(training, first_step + step) / training.learning_rate
+    )
+    return optimizer, scheduler
 
-    def __init__(self, context: TrainingContext) -> None:
-        self.context = context
 
-    def on_step_end(self, args, state, control, **_):  # type: ignore[no-untyped-def]
-        """Report the finished step."""
-        self.context.progress(state.global_step, state.max_steps)
+class ProgressCallback(TrainerCallback):
+    """Reports each step to Collegium, which raises an exception if the hospital's policy stops the job.
+
+    Args:
+        progress: `TrainingContext.progress`.
+    """
+
+    def __init__(self, progress: Callable[[int, int], None]) -> None:
+        self._progress = progress
+
+    def on_step_end(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **kwargs: object
+    ) -> None:
+        """Report the number of finished steps."""
+        self._progress(state.global_step, state.max_steps)

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.local_world import REPOSITORY
 from tests.support.one_hospital import RECORDS, WORD
+from tests.support.trainer_plugins import install_trl_example
 
 CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "TORCH_HOME", "MPLCONFIGDIR")
 
@@ -18,9 +19,7 @@ CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "T
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The example of a trainer of one's own, installed into this folder."""
     folder = tmp_path_factory.mktemp("site-packages")
-    options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--target", str(folder)]
-    example = REPOSITORY / "examples" / "trl-trainer"
-    subprocess.run([sys.executable, "-m", "pip", "install", *options, str(example)], check=True)
+    install_trl_example(folder)
     return folder
 
 

@@ -1,0 +1,37 @@
+"""Runs `examples/csv-to-adapter` with a tiny random model."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from safetensors.numpy import load_file
+
+from deploy.demo import random_llama
+from tests.support.paths import REPOSITORY
+
+SCRIPT = REPOSITORY / "examples" / "csv-to-adapter" / "run.sh"
+
+
+def test_script_exports_a_trained_adapter(tmp_path: Path) -> None:
+    random_llama.write(tmp_path / "tiny-llama")
+    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+
+    result = subprocess.run(
+        [SCRIPT, "tiny-llama", "out"],
+        cwd=tmp_path,
+        env=os.environ | {"PATH": path, "OMP_NUM_THREADS": "1"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert result.returncode == 0, result.stdout + result.stderr
+    spec = json.loads((tmp_path / "out/task/task.json").read_bytes())
+    assert spec["data"]["labels"] == ["cardiology", "dermatology", "orthopaedics"]
+    config = json.loads((tmp_path / "out/adapter/adapter_config.json").read_bytes())
+    assert Path(config["base_model_name_or_path"]).samefile(tmp_path / "tiny-llama")
+    # LoRA's B matrices start at zero, so only training makes them non-zero.
+    tensors = load_file(tmp_path / "out/adapter/adapter_model.safetensors")
+    assert any(tensor.any() for name, tensor in tensors.items() if "lora_B" in name)
