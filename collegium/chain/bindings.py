@@ -139,7 +139,7 @@ def encode_function(contract: ContractName, function: str, *arguments: object) -
         ValueError: The arguments do not match the function's parameters.
     """
     try:
-        return _load_contract(contract).encode_abi(function, to_abi_value(arguments))
+        return str(_load_contract(contract).encode_abi(function, to_abi_value(arguments)))
     except (Web3Exception, EncodingError) as error:
         raise ValueError(f"{contract}.{function} takes other types or ranges") from error
 

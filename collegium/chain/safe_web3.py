@@ -95,7 +95,7 @@ def open_web3(rpc: Rpc | None) -> Web3:
         rpc: The connection to use, or None for an instance that only encodes and decodes.
     """
     web3 = Web3(BaseProvider() if rpc is None else RpcProvider(rpc), middleware=[])
-    web3.ens = None  # type: ignore[assignment]
+    web3.ens = None
     web3.codec = _SizeCheckedCodec(web3.codec._registry)
     return web3
 

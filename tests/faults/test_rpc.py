@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from orchestrator.chain.rpc_health.assessment import MAX_LAG_BLOCKS
-from orchestrator.chain.rpc_health.service import CHECKED_EVERY_S
+from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
@@ -84,7 +84,7 @@ def test_the_first_node_lags(scene: Scene, tmp_path: Path) -> None:
         hub.start_worker()
         hub.play(lambda: int(laggard.ask("txpool_status")["pending"], 16) > 0)
         chain.seal(MAX_LAG_BLOCKS + 1)
-        hub.pass_time(CHECKED_EVERY_S)
+        hub.pass_time(CHECK_INTERVAL_S)
         eventually(lambda: "first RPC endpoint is" in warnings(hub))
         finish(scene, hub)
 
@@ -116,7 +116,7 @@ def test_the_second_node_tells_another_story(scene: Scene, tmp_path: Path) -> No
         liar.ask("evm_increaseTime", 1)
         liar.mine(DEEPEST_REORGANISATION)
         scene.chain.seal(DEEPEST_REORGANISATION)
-        hub.pass_time(CHECKED_EVERY_S)
+        hub.pass_time(CHECK_INTERVAL_S)
         eventually(lambda: "contradicts" in hub.api.get("/readyz").text)
         assert hub.api.get("/readyz").status_code == 503
         finish(scene, hub)

@@ -16,11 +16,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from tests.deploy.machines import ROOT
+from tests.support.paths import REPOSITORY
 
-TOOLS = ROOT / "var" / "tools" / "bin"
+TOOLS = REPOSITORY / "var" / "tools" / "bin"
 STEP_S = 1800.0
-_STORE = ROOT / "var" / "containers"
+_STORE = REPOSITORY / "var" / "containers"
 _BASE = "docker.io/library/debian:bookworm-slim"
 _AUTHORITIES = "/run/pip-authorities.pem"
 
@@ -66,7 +66,7 @@ class Shell:
 def podman_shell(folder: Path) -> Shell:
     """One in the sources, with that podman; its settings are in ``folder``."""
     # Short, because podman takes 50 characters at most.
-    running = Path("/run") / f"collegium-{hashlib.sha256(bytes(ROOT)).hexdigest()[:8]}"
+    running = Path("/run") / f"collegium-{hashlib.sha256(bytes(REPOSITORY)).hexdigest()[:8]}"
     (folder / "storage.conf").write_text(
         f'[storage]\ndriver = "overlay"\ngraphroot = "{_STORE}"\nrunroot = "{running}"\n'
     )
@@ -91,7 +91,7 @@ def podman_shell(folder: Path) -> Shell:
         "DISABLE_HC_SYSTEMD": "true",
         "PATH": f"{os.environ['PATH']}:/usr/sbin:{TOOLS}",
     }
-    return Shell(ROOT, variables)
+    return Shell(REPOSITORY, variables)
 
 
 def make_base_image(shell: Shell, folder: Path) -> None:

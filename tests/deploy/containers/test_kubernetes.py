@@ -18,14 +18,14 @@ from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from tests.deploy.containers.podman import TOOLS, Shell
 from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
-from tests.deploy.machines import ROOT
 from tests.deploy.pages import commands_in
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
+from tests.support.paths import REPOSITORY
 from tests.support.s3 import running_s3
 
 pytestmark = pytest.mark.timeout(3600)
 
-MANIFESTS = ROOT / "deploy" / "kubernetes"
+MANIFESTS = REPOSITORY / "deploy" / "kubernetes"
 APIS = ("collegium-api-pod-0-api", "collegium-api-pod-1-api")
 WORKERS = ("worker-1", "worker-2")
 
@@ -89,7 +89,7 @@ def hub(site: Site) -> Iterator[Hub]:
 
 def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
     files = sorted(MANIFESTS.iterdir())
-    said = Shell(ROOT).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
+    said = Shell(REPOSITORY).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
     assert said.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), said
 
 

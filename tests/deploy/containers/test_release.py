@@ -11,12 +11,12 @@ from contracts.adapter.manifest import Manifest, TensorSpec
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import PAGE
-from tests.deploy.machines import ROOT
+from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
 
 pytestmark = pytest.mark.timeout(3600)
 
-VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+VERSION = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["version"]
 LARGE = {"flwr", "nvflare", "psycopg", "torch", "transformers"}
 NEEDED = {
     "hub": {"flwr", "psycopg"},
@@ -28,13 +28,13 @@ NEEDED = {
 
 @pytest.fixture(scope="module")
 def dist() -> Path:
-    Shell(ROOT).run(PAGE["release"])
-    return ROOT / "dist"
+    Shell(REPOSITORY).run(PAGE["release"])
+    return REPOSITORY / "dist"
 
 
 def shell_of(role: str, folder: Path) -> Shell:
     """Far from the sources, and with no other Python."""
-    return Shell(folder, {"PATH": f"{ROOT}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
+    return Shell(folder, {"PATH": f"{REPOSITORY}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
 
 
 def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
@@ -42,16 +42,16 @@ def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
     names = set(ZipFile(wheel).namelist())
     wanted = {f"orchestrator/dashboard/node_modules/{file}" for file in VENDOR_FILES.values()}
     folders = "contracts/evm/artifacts deploy/proxy orchestrator tier_global tier_local"
-    listed = Shell(ROOT).run(f"git ls-files {folders}").split()
+    listed = Shell(REPOSITORY).run(f"git ls-files {folders}").split()
     wanted |= {name for name in listed if not name.endswith((".md", "package.json", "package-lock.json"))}
     assert wanted - names == set()
 
 
 def test_all_that_names_a_version_names_this_one() -> None:
     files = "deploy/containers deploy/kubernetes docs/how-to/containers.md"
-    named = Shell(ROOT).run(rf"grep -rhoP '(collegium-(\w+:)?|VERSION:-)\K\d+\.\d+\.\d+' {files}")
+    named = Shell(REPOSITORY).run(rf"grep -rhoP '(collegium-(\w+:)?|VERSION:-)\K\d+\.\d+\.\d+' {files}")
     assert set(named.split()) == {VERSION}
-    assert f"\n## {VERSION}" in (ROOT / "CHANGELOG.md").read_text()
+    assert f"\n## {VERSION}" in (REPOSITORY / "CHANGELOG.md").read_text()
 
 
 @pytest.mark.parametrize("role", NEEDED)
@@ -60,7 +60,7 @@ def test_a_role_has_what_it_needs_and_its_sbom_says_so(dist: Path, role: str, tm
     assert (sbom["bomFormat"], sbom["metadata"]["component"]["version"]) == ("CycloneDX", VERSION)
     listed = {each["name"] for each in sbom["components"]}
     assert listed & LARGE == NEEDED[role]
-    installed = list((ROOT / "var" / "release" / role).glob("lib/*/site-packages/*.dist-info"))
+    installed = list((REPOSITORY / "var" / "release" / role).glob("lib/*/site-packages/*.dist-info"))
     assert len(listed - {"collegium"}) == len(installed) - 1
     shell = shell_of(role, tmp_path)
     assert shell.run("collegium --version") == f"collegium {VERSION}\n"
@@ -80,7 +80,7 @@ def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
 
 def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     shell = shell_of("node", tmp_path)
-    assert shell.run("collegium node bundle") == Shell(ROOT).run(".venv/bin/collegium node bundle")
+    assert shell.run("collegium node bundle") == Shell(REPOSITORY).run(".venv/bin/collegium node bundle")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
         "python -c 'import tier_local.cli.jobs, tier_local.job.controller, "

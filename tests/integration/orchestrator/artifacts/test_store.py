@@ -377,7 +377,7 @@ def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) ->
 
 def test_what_was_copied_into_the_bucket_is_listed_for_a_backup(s3: S3Server, tmp_path: Path) -> None:
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
-    store._ask("put_object", Key=f"stored/{digest}", Body=DATA)
+    store._call("put_object", Key=f"stored/{digest}", Body=DATA)
     assert (list(store.list_unused_since(NOW - 1_000)), list(store.list_unused_since(LATER))) == (
         [],
         [digest],

@@ -249,7 +249,11 @@ def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
 
 
 def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
-    chain.send(*map(chain.action, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))))
+    chain.send(
+        *map(
+            chain.signed_execution, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))
+        )
+    )
     assert [each.event for each in chain.effects()[1:]] == [
         TaskPauseChanged(1, True),
         TaskPauseChanged(1, False),

@@ -139,7 +139,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     rig.turn()
     assert len(offered(rig)) == 1
     with rig.database.read() as unit, statements(rig.database) as sent:
-        headings = unit[SpecRepository].headings([TEMPLATE.digest, *(spec.digest for spec in specs)])
+        headings = unit[SpecRepository].summaries([TEMPLATE.digest, *(spec.digest for spec in specs)])
     assert list(headings.values()) == [
         TaskSummary(),
         TaskSummary("one", "For one."),

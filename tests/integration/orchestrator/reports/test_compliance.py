@@ -91,7 +91,7 @@ def test_an_export_may_outlast_the_deadline_of_a_request(media_type: str) -> Non
 
 def test_the_commands_fetch_bundle_and_log(rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def signed_in(self: Client, *_: object) -> None:
-        self._http, self._tries = rig.auditor, 1
+        self._http, self._max_attempts = rig.auditor, 1
 
     def run(*words: object) -> int:
         hub = ("--url", "http://hub.test", "--token-file", tmp_path / "token")
