@@ -129,7 +129,7 @@ def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, int
         into: The output file.
 
     Raises:
-        NotFinite: The mean contains NaN or infinity.
+        NonFiniteError: The mean contains NaN or infinity.
     """
     tensors: Iterator[tuple[str, FloatArray]]
     if spec.aggregation.space == "factors":

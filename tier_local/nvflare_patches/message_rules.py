@@ -254,8 +254,9 @@ def _row(rule: MessageRule) -> str:
 _INTRODUCTION = """\
 # Messages inside a network
 
-This page lists every NVFlare message that a process of a [federation](../explanation/inner-tier.md) can handle, and who may
-send it to whom. Anything not listed is refused. `*` stands for all topics of a channel. `make tables`
+This page lists every NVFlare message that a process of a [federation](../explanation/inner-tier.md) can handle,
+and who may send it to whom. Anything not listed is refused.
+`*` stands for all topics of a channel. `make tables`
 generates it from `tier_local/nvflare_patches/message_rules.py`, and `message_filter.py` enforces it.
 
 A site and its job processes accept messages only from their own server and from each other. The sender is

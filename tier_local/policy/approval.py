@@ -26,7 +26,7 @@ def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
     """Store a task spec that the network sent. Only the newest `MAX_OFFERED_TASKS` are kept.
 
     Raises:
-        InvalidTaskSpec: The spec's canonical form is too large.
+        InvalidTaskSpecError: The spec's canonical form is too large.
         OSError: The state folder cannot be written.
     """
     folder = state_folder / OFFERED_TASKS_FOLDER

@@ -1,7 +1,8 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
-The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`). Every field is
-required, so an omission can never permit anything: `null` means "no limit". The file is never cached.
+The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`).
+Every field is required, so an omission can never permit anything: `null` means "no limit".
+The file is never cached.
 
 `enforcer` applies the policy, and `budgets` counts usage against its limits.
 """

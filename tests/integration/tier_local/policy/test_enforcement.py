@@ -61,7 +61,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     failure = json.loads((out / "failure.json").read_bytes())
     assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
     assert not (out / "adapter.safetensors").exists()
-    assert "24 records" in (folders[1] / "state" / "site.log").read_text()
+    assert "24 usable" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]
     left = [part.kind for entry in entries if isinstance(entry, EgressEvent) for part in entry.payloads]
     assert (len(entries), left) == (2, ["refusal", "summary"])
