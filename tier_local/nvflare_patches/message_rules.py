@@ -254,8 +254,8 @@ def _row(rule: MessageRule) -> str:
 _INTRODUCTION = """\
 # Messages inside a network
 
-This page lists every NVFlare message that a process of a [federation](../explanation/inner-tier.md) can handle,
-and who may send it to whom. Anything not listed is refused.
+This page lists every message that an NVFlare process of a [federation](../explanation/inner-tier.md) can
+handle, and who may send it to whom. Anything not listed is refused.
 `*` stands for all topics of a channel. `make tables`
 generates it from `tier_local/nvflare_patches/message_rules.py`, and `message_filter.py` enforces it.
 
