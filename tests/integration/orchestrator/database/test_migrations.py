@@ -63,5 +63,5 @@ def test_no_table_changes_without_a_migration() -> None:
 
 
 def test_every_table_stands_where_migrate_looks() -> None:
-    files = Path("orchestrator").glob("*/*.py")
+    files = [*Path("orchestrator").glob("*/*.py"), *Path("orchestrator").glob("*/*/*.py")]
     assert {file.name for file in files if "__tablename__" in file.read_text()} == {"tables.py"}
