@@ -92,7 +92,7 @@ test-faults: setup ## everything killed at every step, reorganisations, faults o
 FAULTS := COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest
 FAULTS_OF_THE_WORKER := tests/faults/test_killed_workers.py
 FAULTS_OF_THE_API := tests/faults/test_killed_api.py tests/faults/test_reorganisations.py
-FAULTS_OF_NETWORKS := tests/e2e/test_unruly_networks.py
+FAULTS_OF_NETWORKS := tests/e2e/test_misbehaving_networks.py
 FAULTS_UNDER_LOAD := tests/faults/test_busy_machine.py
 
 .PHONY: test-faults-of-the-worker

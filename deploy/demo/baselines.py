@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from deploy.demo.commands import Commands
+from deploy.demo.evaluation import Measured, TestSet
 from deploy.demo.layout import Layout
-from deploy.demo.test_set import Measured, TestSet
 
 INNER_ROUND_TIMEOUT_S = 1_200.0
 NETWORKS_SIDE_BY_SIDE = 2

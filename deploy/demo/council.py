@@ -6,8 +6,8 @@ from contextlib import contextmanager
 
 from contracts.protocol.governance_actions import GovernanceCall
 from deploy.demo.layout import Layout, write_json
+from deploy.demo.services import HubAddresses, make_account
 from deploy.demo.supervisor import Supervisor
-from deploy.demo.system import HubAddresses, make_account
 
 MEMBERS = ("member-1", "member-2", "member-3")
 THRESHOLD = 2

@@ -9,8 +9,8 @@ from contracts.protocol.invite import Invite
 from deploy.demo.council import agreed
 from deploy.demo.layout import Layout
 from deploy.demo.networks import NetworkNode
+from deploy.demo.services import HubAddresses
 from deploy.demo.supervisor import LauncherError, Supervisor
-from deploy.demo.system import HubAddresses
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import NodeOptions, set_up_node
 

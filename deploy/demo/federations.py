@@ -9,8 +9,8 @@ from pathlib import Path
 from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout
+from deploy.demo.services import BIN, READY_TIMEOUT_S
 from deploy.demo.supervisor import LauncherError, Supervisor
-from deploy.demo.system import BIN, READY_TIMEOUT_S
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision

@@ -11,7 +11,7 @@ from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout
 from deploy.demo.ports import free_ports
 from deploy.demo.profile import Inner
-from deploy.demo.system import BIN, READY_TIMEOUT_S, HubAddresses
+from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
 from tier_local.policy.schema import read_policy
 

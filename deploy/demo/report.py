@@ -14,8 +14,8 @@ from rich.text import Text
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
+from deploy.demo.evaluation import TRAINED, Measured, Metric
 from deploy.demo.profile import TOKEN, Inner
-from deploy.demo.test_set import TRAINED, Measured, Metric
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 

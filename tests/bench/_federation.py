@@ -18,7 +18,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.aggregation.spec import Space
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
-from deploy.demo.own_data import DEMO_MODEL, SomeRows
+from deploy.demo.custom_data import DEMO_MODEL, SomeRows
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.support.task_specs import task_spec

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
-from deploy.demo.own_data import DEMO_MODEL
+from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.support.task_specs import changed, task_spec
 from tier_local.training import model_cache

@@ -14,8 +14,8 @@ from contracts.adapter.manifest import Tensors, adapter_digest
 from contracts.task.base_model import parse_source
 from contracts.task.parent import extract_adapter
 from deploy.demo import icd10
+from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.hospitals import HOSPITALS
-from deploy.demo.own_data import DEMO_MODEL
 from deploy.demo.profile import DEMO, NETWORK_NAMES
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row

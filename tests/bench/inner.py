@@ -22,7 +22,7 @@ from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
 from deploy.demo import icd10
-from deploy.demo.own_data import DEMO_MODEL
+from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench import _adapters
 from tests.bench._inner_watch import MemoryWatch, RoundWatch
 from tests.bench._rows import Row

@@ -20,7 +20,7 @@ from deploy.demo.council import MEMBERS, THRESHOLD
 from deploy.demo.hospitals import approve_at_all_hospitals
 from deploy.demo.layout import Layout
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.system import orchestrator_environment
+from deploy.demo.services import orchestrator_environment
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
 from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub

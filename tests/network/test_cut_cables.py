@@ -25,10 +25,10 @@ from contracts.protocol.settlement import ROUND_POINTS
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.hosts import Host, Hosts
 from deploy.demo.layout import Layout
-from deploy.demo.main_job import MainJob, Options
 from deploy.demo.profile import NETWORK_NAMES, TINY, Inner
 from deploy.demo.report import RunReport
-from deploy.demo.system import BIN, common_environment, orchestrator_environment
+from deploy.demo.run import MainJob, Options
+from deploy.demo.services import BIN, common_environment, orchestrator_environment
 from tests.support import network_hosts
 from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts

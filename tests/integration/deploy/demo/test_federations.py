@@ -14,8 +14,8 @@ from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, write_policies
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout
+from deploy.demo.services import common_environment
 from deploy.demo.supervisor import DaemonDied, Supervisor
-from deploy.demo.system import common_environment
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
 from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from deploy.demo import main_job
-from deploy.demo.__main__ import _own
-from deploy.demo.main_job import MainJob, Options
+from deploy.demo import run
+from deploy.demo.cli import _own
 from deploy.demo.profile import PROFILES, Inner
+from deploy.demo.run import MainJob, Options
 from deploy.demo.supervisor import LauncherError
 
 
@@ -49,7 +49,7 @@ echo '{"data": {"url": "http://127.0.0.1/login?ticket=secret"}}'
 echo "a warning" >&2
 """)
     collegium.chmod(0o700)
-    monkeypatch.setattr(main_job, "BIN", tmp_path)
+    monkeypatch.setattr(run, "BIN", tmp_path)
     said = StringIO()
     options = Options(seed=1, inner=Inner.SIMULATOR, baselines=False, model_cache=tmp_path)
     with _own(tmp_path / "run") as layout:

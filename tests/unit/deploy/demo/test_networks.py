@@ -12,7 +12,7 @@ from deploy.demo.hosts import Host, Hosts
 from deploy.demo.layout import Layout
 from deploy.demo.networks import NetworkNode, approve_task, new_nodes
 from deploy.demo.profile import Inner
-from deploy.demo.system import HubAddresses
+from deploy.demo.services import HubAddresses
 from tier_local.network import Network
 from tier_local.policy.schema import WorkRequest, find_refusals, read_policy
 from tier_local.rules import Rule

@@ -5,9 +5,9 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
+from deploy.demo.evaluation import Measured
 from deploy.demo.profile import Inner
 from deploy.demo.report import RunReport, report_of_test_set, show
-from deploy.demo.test_set import Measured
 from tier_local.evaluation.intervals import Interval
 
 

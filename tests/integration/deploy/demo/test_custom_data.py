@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from deploy.demo import own_data, random_llama, test_set
+from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.commands import Commands
 from deploy.demo.layout import Layout
 from deploy.demo.report import show_answers
-from deploy.demo.system import common_environment
+from deploy.demo.services import common_environment
 from tier_local.errors import InvalidInputError
 from tier_local.runners.commands import init_adapter
 from tier_local.training.records import read_records
@@ -28,7 +28,7 @@ def write_questions(file: Path, records: int) -> None:
 
 def prepare(layout: Layout, file: Path) -> str:
     random_llama.write(layout.folder / "model")
-    return own_data.prepare(
+    return custom_data.prepare(
         file,
         columns=(),
         model=str(layout.folder / "model"),
@@ -51,7 +51,7 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     assert len(files) == 17
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
-    tested = test_set.TestSet(Commands(layout.logs, common_environment()), layout, layout.folder / "models")
+    tested = evaluation.TestSet(Commands(layout.logs, common_environment()), layout, layout.folder / "models")
     measured = tested.measure("first", layout.initial_adapter, answers=2).result()
     tested.close()
     assert (measured.metric, measured.accuracy) == ("loss_nats", None)

@@ -1,6 +1,6 @@
 """The demo on people's own records: from one file to a draft of a task and the files of eight hospitals.
 
-``python -m deploy.demo.own_data`` is a process of its own, because the launcher has no need of transformers.
+``python -m deploy.demo.custom_data`` is a process of its own, because the launcher has no need of transformers.
 
 Shapes: R records of a file.
 """
@@ -164,7 +164,7 @@ def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, An
 
 def main() -> int:
     """Parse the command line, prepare, say what was done."""
-    parser = argparse.ArgumentParser(prog="python -m deploy.demo.own_data")
+    parser = argparse.ArgumentParser(prog="python -m deploy.demo.custom_data")
     parser.add_argument("file", type=Path)
     parser.add_argument("--column", action="append", default=[])
     parser.add_argument("--model", required=True)

@@ -12,10 +12,10 @@ from rich.console import Console
 
 from collegium.system.processes import ProcessTree
 from deploy.demo.layout import Layout
-from deploy.demo.main_job import MainJob, Options
 from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
 from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, Inner
 from deploy.demo.report import RunReport
+from deploy.demo.run import MainJob, Options
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
 

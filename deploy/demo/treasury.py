@@ -9,8 +9,8 @@ from deploy.demo.layout import Layout
 from deploy.demo.networks import NetworkNode
 from deploy.demo.profile import COLLATERAL, POOL
 from deploy.demo.report import MoneyReport
+from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, make_account
 from deploy.demo.supervisor import LauncherError, Supervisor
-from deploy.demo.system import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, make_account
 
 
 def make_funder(layout: Layout, hub: HubAddresses) -> list[str]:

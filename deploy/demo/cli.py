@@ -14,12 +14,12 @@ from rich.console import Console
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
 from collegium.system.processes import ProcessTree
+from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.layout import Layout
-from deploy.demo.main_job import MainJob, Options, OwnData
 from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.demo.own_data import DEMO_MODEL
 from deploy.demo.profile import PROFILES, Inner
 from deploy.demo.report import show
+from deploy.demo.run import MainJob, Options, OwnData
 from deploy.demo.supervisor import LauncherError
 
 GRACE_S = 5.0

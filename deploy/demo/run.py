@@ -24,15 +24,16 @@ from deploy.demo import icd10, random_llama, toy_data
 from deploy.demo.baselines import train_alone
 from deploy.demo.commands import Commands
 from deploy.demo.council import THRESHOLD, agreed, found_council, start_council
+from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.enrolment import enrol_networks
+from deploy.demo.evaluation import BASE, TRAINED, Measured, TestSet
 from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import Layout, write_json
-from deploy.demo.money import make_funder, pay_in, wait_for_payout
 from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, new_nodes
-from deploy.demo.own_data import DEMO_MODEL
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, Inner, Profile
+from deploy.demo.progress import RoundWatcher
 from deploy.demo.report import (
     AuditReport,
     MoneyReport,
@@ -42,8 +43,7 @@ from deploy.demo.report import (
     round_report,
     show_answers,
 )
-from deploy.demo.supervisor import LauncherError, Supervisor
-from deploy.demo.system import (
+from deploy.demo.services import (
     BIN,
     HubAddresses,
     common_environment,
@@ -56,8 +56,8 @@ from deploy.demo.system import (
     start_nodes,
     wait_for_flower_keys,
 )
-from deploy.demo.test_set import BASE, TRAINED, Measured, TestSet
-from deploy.demo.watch import RoundWatcher
+from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.treasury import make_funder, pay_in, wait_for_payout
 from deploy.hub.proxy import find_nginx
 from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
@@ -228,7 +228,7 @@ class MainJob:
         said = self._commands.run(
             "own-data",
             [
-                *(sys.executable, "-P", "-m", "deploy.demo.own_data", own.file, "--model", own.model),
+                *(sys.executable, "-P", "-m", "deploy.demo.custom_data", own.file, "--model", own.model),
                 *(f"--column={column}" for column in own.columns),
                 *("--model-cache", self._options.model_cache, "--seed", str(self._options.seed)),
                 *("--draft", draft, "--data", self._layout.data),

@@ -5,9 +5,9 @@ from contextlib import ExitStack
 from functools import cache
 from unittest import mock
 
-from deploy.demo.__main__ import main
-from deploy.demo.main_job import MainJob
-from deploy.demo.system import HubAddresses
+from deploy.demo.cli import main
+from deploy.demo.run import MainJob
+from deploy.demo.services import HubAddresses
 from tests.chain.provider import AWKWARD, running_provider
 
 _verify_command = MainJob._verify_command

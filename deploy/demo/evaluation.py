@@ -11,7 +11,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from deploy.demo.commands import Commands
 from deploy.demo.layout import Layout
-from deploy.demo.system import BIN
+from deploy.demo.services import BIN
 from tier_local.evaluation.intervals import Interval
 
 TIMEOUT_S = 1_800.0

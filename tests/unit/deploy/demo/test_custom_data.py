@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from deploy.demo.own_data import SomeRows
+from deploy.demo.custom_data import SomeRows
 from deploy.demo.partitioning import Sizes, deal
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
 

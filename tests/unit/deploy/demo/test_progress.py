@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from deploy.demo.layout import Layout
-from deploy.demo.watch import InnerProgress, inner_progress, what_happened
+from deploy.demo.progress import InnerProgress, inner_progress, what_happened
 from tests.support.api_examples import A_PROPOSAL, A_VOTE, AN_ATTESTATION, round_with
 from tier_local.report import Progress, Stage
 

@@ -23,7 +23,7 @@ def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
     environment["COLLEGIUM_ARTIFACT_CREDENTIALS_FILE"] = str(s3.credentials_file)
     done = subprocess.run(
         [
-            *(sys.executable, "-m", "tests.compatibility.launcher_behind_provider"),
+            *(sys.executable, "-m", "tests.compatibility.demo_behind_provider"),
             *("--profile", "tiny", "--folder", run, "--model-cache", tmp_path / "models"),
         ],
         cwd=REPOSITORY,
