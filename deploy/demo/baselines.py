@@ -6,30 +6,30 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from deploy.demo.commands import Commands
-from deploy.demo.evaluation import Measured, TestSet
-from deploy.demo.layout import Layout
+from deploy.demo.commands import CommandRunner
+from deploy.demo.evaluation import Evaluation, Evaluator
+from deploy.demo.layout import RunLayout
 
 INNER_ROUND_TIMEOUT_S = 1_200.0
 NETWORKS_SIDE_BY_SIDE = 2
 
 
-def train_alone(
-    commands: Commands, layout: Layout, test_set: TestSet, inner_rounds: Mapping[str, int]
-) -> dict[str, Measured]:
+def train_baselines(
+    commands: CommandRunner, layout: RunLayout, evaluator: Evaluator, inner_rounds: Mapping[str, int]
+) -> dict[str, Evaluation]:
     """Network → what it reached on the test records after that many inner rounds, from the first parent."""
     with ThreadPoolExecutor(NETWORKS_SIDE_BY_SIDE) as executor:
         adapters = executor.map(
             lambda entry: _train(commands, layout, entry[0], entry[1]), inner_rounds.items()
         )
-        measured = {
-            name: test_set.measure(f"alone-{name}", adapter)
+        evaluations = {
+            name: evaluator.evaluate(f"alone-{name}", adapter)
             for name, adapter in zip(inner_rounds, adapters, strict=True)
         }
-    return {name: future.result() for name, future in measured.items()}
+    return {name: future.result() for name, future in evaluations.items()}
 
 
-def _train(commands: Commands, layout: Layout, name: str, inner_rounds: int) -> Path:
+def _train(commands: CommandRunner, layout: RunLayout, name: str, inner_rounds: int) -> Path:
     parent = layout.initial_adapter
     for number in range(1, inner_rounds + 1):
         out = layout.baselines / name / f"round-{number}"

@@ -15,12 +15,12 @@ from collegium.client.errors import HubError
 from collegium.system.files import try_lock
 from collegium.system.processes import ProcessTree
 from deploy.demo.custom_data import DEMO_MODEL
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.demo.profile import PROFILES, Inner
-from deploy.demo.report import show
-from deploy.demo.run import MainJob, Options, OwnData
-from deploy.demo.supervisor import LauncherError
+from deploy.demo.profile import PROFILES, InnerMode
+from deploy.demo.report import print_report
+from deploy.demo.run import CustomData, DemoOptions, DemoRun
+from deploy.demo.supervisor import DemoError
 
 GRACE_S = 5.0
 EXIT_DONE, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
@@ -40,7 +40,7 @@ def main() -> int:
         with _own(arguments.folder) as layout, ProcessTree.create(grace_seconds=GRACE_S) as tree:
             tree.mark_children()
             return _run(arguments, layout, console)
-    except (LauncherError, HubError) as error:
+    except (DemoError, HubError) as error:
         console.print(f"[red]failed:[/red] {error}", markup=True, soft_wrap=True)
         return EXIT_FAILED
     except Stopped:
@@ -48,7 +48,7 @@ def main() -> int:
         return EXIT_FAILED
 
 
-def _run(arguments: argparse.Namespace, layout: Layout, console: Console) -> int:
+def _run(arguments: argparse.Namespace, layout: RunLayout, console: Console) -> int:
     profile = PROFILES[arguments.profile]
     inner_commands: dict[str, tuple[str, ...]] = {}
     if arguments.poison:
@@ -58,21 +58,21 @@ def _run(arguments: argparse.Namespace, layout: Layout, console: Console) -> int
         inner_commands[profile.networks[-2]] = BREAKING_COMMAND
         seats = len(profile.networks)
         profile = profile.with_terms(proposers=seats, voters=seats, notice_s=profile.terms["appeal_s"])
-    options = Options(
+    options = DemoOptions(
         seed=arguments.seed,
-        inner=Inner(arguments.inner),
+        inner=InnerMode(arguments.inner),
         money=arguments.money,
         inner_commands=inner_commands,
         baselines=arguments.baselines,
         model_cache=arguments.model_cache.resolve(),
         own=None
         if arguments.data is None
-        else OwnData(arguments.data, tuple(arguments.column), arguments.model or DEMO_MODEL),
+        else CustomData(arguments.data, tuple(arguments.column), arguments.model or DEMO_MODEL),
     )
-    job = MainJob(profile, layout, options, console)
+    job = DemoRun(profile, layout, options, console)
     try:
         report = job.run()
-        show(report, console)
+        print_report(report, console)
         job.say_what_to_do_next(report)
         if arguments.keep:
             job.say_where_the_dashboard_is()
@@ -85,15 +85,15 @@ def _run(arguments: argparse.Namespace, layout: Layout, console: Console) -> int
 
 
 @contextmanager
-def _own(folder: Path) -> Iterator[Layout]:
+def _own(folder: Path) -> Iterator[RunLayout]:
     """An empty run folder that no other launcher uses meanwhile; what an earlier run left is removed."""
     folder.parent.mkdir(parents=True, exist_ok=True)
     with folder.with_name(f".{folder.name}.lock").open("w") as lock:
         if not try_lock(lock):
-            raise LauncherError(f"another run uses {folder}; stop it or choose another folder")
-        layout = Layout(folder.resolve())
+            raise DemoError(f"another run uses {folder}; stop it or choose another folder")
+        layout = RunLayout(folder.resolve())
         if folder.exists() and not _is_run_folder(layout):
-            raise LauncherError(
+            raise DemoError(
                 f"{folder} was not made by this launcher, and a run replaces its folder: remove it yourself, "
                 "or choose another folder"
             )
@@ -102,7 +102,7 @@ def _own(folder: Path) -> Iterator[Layout]:
         yield layout
 
 
-def _is_run_folder(layout: Layout) -> bool:
+def _is_run_folder(layout: RunLayout) -> bool:
     return layout.marker.is_file() or not any(layout.folder.iterdir())
 
 
@@ -133,8 +133,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="seed of the split of the data")
     parser.add_argument(
         "--inner",
-        choices=[str(inner) for inner in Inner],
-        default=str(Inner.SIMULATOR),
+        choices=[str(inner) for inner in InnerMode],
+        default=str(InnerMode.SIMULATOR),
         help="run inner rounds in NVFlare's simulator, or in federations that are deployed for the run",
     )
     parser.add_argument("--poison", action="store_true", help="one network attacks")

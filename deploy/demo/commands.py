@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.supervisor import LauncherError, tail
+from deploy.demo.supervisor import DemoError, tail
 
 
-class Commands:
+class CommandRunner:
     """Commands of one run: each has a log named after it."""
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
@@ -35,7 +35,7 @@ class Commands:
         log_file = self._log_folder / f"{name}.log"
         with log_file.open("ab") as log:
             try:
-                done = subprocess.run(
+                result = subprocess.run(
                     host.command(command),
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,
@@ -45,14 +45,14 @@ class Commands:
                     check=False,
                 )
             except subprocess.TimeoutExpired as error:
-                raise LauncherError(f"{name} took more than {timeout_s:.0f} s") from error
+                raise DemoError(f"{name} took more than {timeout_s:.0f} s") from error
             if not secret_output:
-                log.write(done.stdout)
-        if done.returncode != 0:
-            raise LauncherError(
-                f"{name} ended with exit code {done.returncode}; the end of {log_file}:\n{tail(log_file)}"
+                log.write(result.stdout)
+        if result.returncode != 0:
+            raise DemoError(
+                f"{name} ended with exit code {result.returncode}; the end of {log_file}:\n{tail(log_file)}"
             )
-        return done.stdout.decode()
+        return result.stdout.decode()
 
     def run_json(
         self,

@@ -5,41 +5,41 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from contracts.protocol.governance_actions import GovernanceCall
-from deploy.demo.layout import Layout, write_json
-from deploy.demo.services import HubAddresses, make_account
+from deploy.demo.layout import RunLayout, write_json
+from deploy.demo.services import HubAddresses, create_account
 from deploy.demo.supervisor import Supervisor
 
 MEMBERS = ("member-1", "member-2", "member-3")
 THRESHOLD = 2
 
 
-def found_council(layout: Layout) -> list[str]:
+def create_council(layout: RunLayout) -> list[str]:
     """Make the members' keys, and the file by which a validator pins them; their addresses."""
-    members = [make_account(layout.council_key(member)) for member in MEMBERS]
+    members = [create_account(layout.council_key(member)) for member in MEMBERS]
     layout.pinned_council.write_text(f"council {THRESHOLD} {' '.join(members)}\n")
-    write_json(layout.minutes, [])
+    write_json(layout.approved_actions, [])
     return members
 
 
-def start_council(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> None:
+def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
     """Start a process for each member."""
     for member in MEMBERS:
         supervisor.launch(
             f"council-{member}",
             [
                 *(sys.executable, "-P", "-m", "deploy.demo.council_member"),
-                *("--url", hub.orchestrator_url, "--token-file", layout.tokens / "auditor"),
+                *("--url", hub.hub_url, "--token-file", layout.tokens / "auditor"),
                 *("--key-file", layout.council_key(member), "--deployment", layout.deployment),
-                *("--minutes", layout.minutes),
+                *("--minutes", layout.approved_actions),
             ],
         )
 
 
 @contextmanager
-def agreed(layout: Layout, *calls: GovernanceCall) -> Iterator[None]:
+def council_approval(layout: RunLayout, *calls: GovernanceCall) -> Iterator[None]:
     """Meanwhile the members sign orders of these actions."""
-    write_json(layout.minutes, [call.model_dump(mode="json") for call in calls])
+    write_json(layout.approved_actions, [call.model_dump(mode="json") for call in calls])
     try:
         yield
     finally:
-        write_json(layout.minutes, [])
+        write_json(layout.approved_actions, [])

@@ -21,18 +21,18 @@ from contracts.protocol.governance_actions import (
 )
 from contracts.protocol.signatures import derive_address
 
-LOOK_EVERY_S = 1.0
+POLL_INTERVAL_S = 1.0
 
 _log = logging.getLogger(__name__)
 
 
-def is_agreed(action: GovernanceAction, deployment: Deployment, minutes: Path) -> bool:
+def is_approved(action: GovernanceAction, deployment: Deployment, approved_actions: Path) -> bool:
     """Whether the order is for this deployment, and its action stands in the minutes (a JSON list)."""
     try:
         action.require_for(deployment)
     except InvalidGovernanceActionError:
         return False
-    return action.call.model_dump(mode="json") in json.loads(minutes.read_bytes())
+    return action.call.model_dump(mode="json") in json.loads(approved_actions.read_bytes())
 
 
 def main() -> None:
@@ -48,18 +48,18 @@ def main() -> None:
     key, deployment = read_key(arguments.key_file), Deployment.parse(arguments.deployment.read_bytes())
     while True:
         try:
-            if json.loads(arguments.minutes.read_bytes()):
-                _sign_waiting(hub, key, deployment, arguments.minutes)
+            if json.loads(arguments.approved_actions.read_bytes()):
+                _sign_waiting(hub, key, deployment, arguments.approved_actions)
         except HubError as error:
             _log.warning("%s", error)
-        time.sleep(LOOK_EVERY_S)
+        time.sleep(POLL_INTERVAL_S)
 
 
-def _sign_waiting(hub: Client, key: str, deployment: Deployment, minutes: Path) -> None:
+def _sign_waiting(hub: Client, key: str, deployment: Deployment, approved_actions: Path) -> None:
     member = derive_address(key)
     for waiting in list(hub.actions(status="waiting")):
         action = waiting.file.action
-        if member not in waiting.signed and is_agreed(action, deployment, minutes):
+        if member not in waiting.signed and is_approved(action, deployment, approved_actions):
             hub.submit_action(GovernanceActionFile(action=action).signed(key))
             _log.info("signed: %s", " ".join(action.describe()))
 

@@ -23,7 +23,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.task.data import ChatData, ChoicesData, Data
 from deploy.demo.layout import write_json
-from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Sizes, deal
+from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
 from tier_local.data import drafts
 from tier_local.data.check import CheckResult, DataChecker, record_text
 from tier_local.data.columns import parse_column_options
@@ -53,30 +53,30 @@ _MIN_BLOCKS = 8
 
 
 @dataclass(frozen=True)
-class SomeRows(RowFile):
+class SampledRows(RowFile):
     """A file of which only some rows are looked at, from all over it."""
 
-    kept: tuple[Row, ...] = field(default=(), compare=False)
+    sampled: tuple[Row, ...] = field(default=(), compare=False)
 
     @classmethod
-    def of(cls, path: Path, most: int = _MAX_ROWS) -> "SomeRows":
+    def sample(cls, path: Path, max_rows: int = _MAX_ROWS) -> "SampledRows":
         """At most so many rows of the file at ``path``, the same ones each time.
 
         Raises:
             InvalidInputError: it cannot be read, or holds no rows.
         """
-        whole, draw = RowFile.detect(path), random.Random(1)
-        kept: list[Row] = []
+        file, rng = RowFile.detect(path), random.Random(1)
+        sampled: list[Row] = []
         # Algorithm R (Vitter 1985): each row is kept with the same chance, however many come.
-        for number, row in enumerate(whole.rows()):
-            place = number if number < most else draw.randrange(number + 1)
-            if place < most:
-                kept[place : place + 1] = [row]
-        return cls(**vars(whole), kept=tuple(sorted(kept, key=lambda row: row.number)))
+        for number, row in enumerate(file.rows()):
+            position = number if number < max_rows else rng.randrange(number + 1)
+            if position < max_rows:
+                sampled[position : position + 1] = [row]
+        return cls(**vars(file), sampled=tuple(sorted(sampled, key=lambda row: row.number)))
 
     def rows(self) -> Iterator[Row]:
         """Those that are kept."""
-        yield from self.kept
+        yield from self.sampled
 
 
 def prepare(
@@ -87,64 +87,64 @@ def prepare(
     Raises:
         InvalidInputError: the file or the model cannot be used; the message says why.
     """
-    file = SomeRows.of(path)
+    file = SampledRows.sample(path)
     layouts: Mapping[RowFile, Layout] = {file: Layout.detect(file, parse_column_options(columns))}
     source = models.resolve_source(model, model_cache)
     folder = models.model_path(models.add(source, model_cache), model_cache)
     tokenizer = load_tokenizer(folder)
     document = tomllib.loads(drafts.build_draft(source, folder, tokenizer, layouts))
     document["data"]["min_stratum_records"] = 1
-    asked, checked = _checked(document["data"], tokenizer, layouts)
-    document["data"]["max_tokens"] = asked.max_tokens
+    data_spec, checked = _check_records(document["data"], tokenizer, layouts)
+    document["data"]["max_tokens"] = data_spec.max_tokens
     # Of near copies one is taken, so that nothing is tested that was learnt.
     groups = (
         group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
     )
-    taken = np.unique(groups, return_index=True)[1]
-    if len(taken) < MIN_RECORDS:
+    unique = np.unique(groups, return_index=True)[1]
+    if len(unique) < MIN_RECORDS:
         raise InvalidInputError(
-            f"{path} has {len(taken)} usable records that are not nearly the same, and eight hospitals need "
+            f"{path} has {len(unique)} usable records that are not nearly the same, and eight hospitals need "
             f"{MIN_RECORDS}; collegium local data check says what is wrong with the others"
         )
-    answers = Encoder(tokenizer, asked).label_token_ids
-    sizes = Sizes.fitting(
+    label_token_ids = Encoder(tokenizer, data_spec).label_token_ids
+    workload = Workload.for_laptop(
         count_parameters(folder),
-        record_tokens=float(np.minimum(checked.lengths, asked.max_tokens).mean()),
-        rows_measured=len(answers) if max(map(len, answers), default=1) > 1 else 1,
+        record_tokens=float(np.minimum(checked.lengths, data_spec.max_tokens).mean()),
+        passes_per_record=len(label_token_ids) if max(map(len, label_token_ids), default=1) > 1 else 1,
     )
-    write_json(draft, _fitted(document, sizes, folder))
-    files = deal(np.array(checked.strata)[taken], sizes, seed)
-    for name, places_R in files.items():
+    write_json(draft, _apply_workload(document, workload, folder))
+    files = partition(np.array(checked.strata)[unique], workload, seed)
+    for name, indices_R in files.items():
         make_output_folder((data / name).parent)
-        lines = b"".join(checked.lines[taken[place]] + b"\n" for place in places_R)
+        lines = b"".join(checked.lines[unique[position]] + b"\n" for position in indices_R)
         atomic_write(data / name, lines, is_private=True)
-    fewest = min(len(places_R) for name, places_R in files.items() if name.endswith(TRAINING_FILE))
-    epochs = sizes.steps * sizes.batch_size // fewest
+    fewest = min(len(indices_R) for name, indices_R in files.items() if name.endswith(TRAINING_FILE))
+    epochs = workload.steps * workload.batch_size // fewest
     warning = (
         f". These are few records: a hospital reads each of its {fewest} about {epochs} times in a round. "
         "The model may learn them by heart, and then the voters refuse it"
     )
     return (
-        f"{len(taken)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
-        f"can do it, each hospital does {sizes.steps} steps of {sizes.batch_size} records in a round"
+        f"{len(unique)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
+        f"can do it, each hospital does {workload.steps} steps of {workload.batch_size} records in a round"
         f"{warning if epochs > _MAX_EPOCHS else ''}"
     )
 
 
-def _checked(
+def _check_records(
     data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
 ) -> tuple[ChatData | ChoicesData, CheckResult]:
     """The records as a trainer takes them; of long answers the beginning, if questions leave room for it."""
-    asked = _DATA.validate_json(json.dumps(data))
-    if isinstance(asked, ChatData) and asked.max_tokens > _CHAT_TOKENS:
-        brief = asked.model_copy(update={"max_tokens": _CHAT_TOKENS})
-        checked = DataChecker(brief, tokenizer).check(layouts, lambda _done: None)
+    data_spec = _DATA.validate_json(json.dumps(data))
+    if isinstance(data_spec, ChatData) and data_spec.max_tokens > _CHAT_TOKENS:
+        truncated = data_spec.model_copy(update={"max_tokens": _CHAT_TOKENS})
+        checked = DataChecker(truncated, tokenizer).check(layouts, lambda _done: None)
         if len(checked.lines) > 0.9 * len(checked.lengths):
-            return brief, checked
-    return asked, DataChecker(asked, tokenizer).check(layouts, lambda _done: None)
+            return truncated, checked
+    return data_spec, DataChecker(data_spec, tokenizer).check(layouts, lambda _done: None)
 
 
-def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, Any]:
+def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -> dict[str, Any]:
     """The draft with so much to do."""
     # Late: transformers takes seconds, and bad files are refused before.
     from transformers import AutoConfig
@@ -154,11 +154,12 @@ def _fitted(document: dict[str, Any], sizes: Sizes, model: Path) -> dict[str, An
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     training = {name: value for name, value in document["training"].items() if name != "schedule"}
     # Smaller batches by the square root rule for Adam (arXiv:2205.10287).
-    rate = training["learning_rate"] * math.sqrt(sizes.batch_size / MAX_BATCH_SIZE)
+    rate = training["learning_rate"] * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
     return document | {
         "name": "trial",
         "adapter": document["adapter"] | {"layers_to_transform": list(range(blocks - adapted, blocks))},
-        "training": training | {"steps": sizes.steps, "batch_size": sizes.batch_size, "learning_rate": rate},
+        "training": training
+        | {"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate},
     }
 
 

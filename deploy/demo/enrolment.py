@@ -6,24 +6,24 @@ from collegium.client.api import Client
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
-from deploy.demo.council import agreed
-from deploy.demo.layout import Layout
+from deploy.demo.council import council_approval
+from deploy.demo.layout import RunLayout
 from deploy.demo.networks import NetworkNode
 from deploy.demo.services import HubAddresses
-from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import NodeOptions, set_up_node
 
-INVITE_LASTS_S = 3_600
+INVITE_TTL_S = 3_600
 TIMEOUT_S = 120.0
 
 
 def enrol_networks(
     supervisor: Supervisor,
-    layout: Layout,
+    layout: RunLayout,
     addresses: HubAddresses,
-    session: Client,
-    new: Mapping[str, NodeOptions],
+    hub: Client,
+    node_options: Mapping[str, NodeOptions],
 ) -> list[NetworkNode]:
     """Invite every network, make its node as ``node init`` does, and wait until the chain admits it.
 
@@ -32,30 +32,30 @@ def enrol_networks(
         HubError: the hub refuses, or does not answer.
     """
     nodes = []
-    for group, name in enumerate(new, start=1):
+    for group, name in enumerate(node_options, start=1):
         invite = Invite(
             network=name,
-            secret=session.invite_network(name, group=group, ttl_s=INVITE_LASTS_S).secret,
-            hub_url=addresses.orchestrator_url,
-            hub_ca=layout.hub_authority.read_text(),
+            secret=hub.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
+            hub_url=addresses.hub_url,
+            hub_ca=layout.hub_ca.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
         try:
             with translate_errors():
-                made = set_up_node(layout.network(name), invite, new[name], None)
+                summary = set_up_node(layout.network(name), invite, node_options[name], None)
         except MachineCommandError as failure:
-            raise LauncherError(f"the node of {name}: {failure.message}") from failure
-        nodes.append(NetworkNode(name, made.address, made.enrolment))
-        session.approve_enrolment(made.enrolment, made.check_number)
+            raise DemoError(f"the node of {name}: {failure.message}") from failure
+        nodes.append(NetworkNode(name, summary.address, summary.enrolment))
+        hub.approve_enrolment(summary.enrolment, summary.check_number)
     # The council knows the accounts from the networks themselves, not from the hub.
     admissions = [
         Admit(node=node.address, signer=node.address, group=group)
         for group, node in enumerate(nodes, start=1)
     ]
     expected = {node.address for node in nodes}
-    with agreed(layout, *admissions):
+    with council_approval(layout, *admissions):
         supervisor.wait_for(
-            lambda: {node.node for node in session.nodes()} == expected,
+            lambda: {node.node for node in hub.nodes()} == expected,
             "the council to admit the nodes",
             TIMEOUT_S,
         )

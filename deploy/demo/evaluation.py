@@ -9,8 +9,8 @@ from typing import Any, Literal
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
-from deploy.demo.commands import Commands
-from deploy.demo.layout import Layout
+from deploy.demo.commands import CommandRunner
+from deploy.demo.layout import RunLayout
 from deploy.demo.services import BIN
 from tier_local.evaluation.intervals import Interval
 
@@ -24,71 +24,71 @@ Metric = Literal["accuracy", "loss_nats"]
 
 
 @dataclass(frozen=True)
-class Measured:
+class Evaluation:
     """One model on the test records. Where answers are written and not chosen, there is no accuracy."""
 
     records: int
     loss_nats: Interval
     accuracy: Interval | None
-    answers: tuple[Mapping[str, Any], ...]
+    samples: tuple[Mapping[str, Any], ...]
     """What ``collegium local evaluate --num-samples`` shows: question, right answer, and what models wrote."""
     strata: tuple[Mapping[str, Any], ...] = ()
     """Each one's name, records and correct answers."""
 
     @property
     def metric(self) -> Metric:
-        """What ``figure`` is."""
+        """What ``score`` is."""
         return "loss_nats" if self.accuracy is None else "accuracy"
 
     @property
-    def figure(self) -> Interval:
+    def score(self) -> Interval:
         """The accuracy, or the loss where there is none."""
         return self.accuracy or self.loss_nats
 
 
-class TestSet:
+class Evaluator:
     """The test records of a run; measures one adapter at a time, in the order they are handed in."""
 
-    def __init__(self, commands: Commands, layout: Layout, model_cache: Path) -> None:
+    def __init__(self, commands: CommandRunner, layout: RunLayout, model_cache: Path) -> None:
         self._commands = commands
         self._layout = layout
         self._model_cache = model_cache
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
 
-    def measure(self, name: str, adapter: Path, answers: int = 0) -> "Future[Measured]":
+    def evaluate(self, name: str, adapter: Path, samples: int = 0) -> "Future[Evaluation]":
         """Start measuring an adapter; ``name`` names the log.
 
-        It writes so many ``answers`` itself, and the base model too.
+        It writes so many ``samples`` itself, and the base model too.
         """
-        return self._executor.submit(lambda: self._measure(name, adapter, answers)[TRAINED])
+        return self._executor.submit(lambda: self._evaluate(name, adapter, samples)[TRAINED])
 
-    def measure_round(
-        self, hub: Client, played: RoundResponse, *, is_first: bool, answers: int = 0
-    ) -> "Future[Mapping[str, Measured]]":
+    def evaluate_round(
+        self, hub: Client, resource: RoundResponse, *, is_first: bool, samples: int = 0
+    ) -> "Future[Mapping[str, Evaluation]]":
         """Start measuring what a round ended with, and the base model beside it, and record it.
 
         The parent of the first changes nothing in the base model, and has its figures.
         """
-        return self._executor.submit(self._measure_round, hub, played, is_first, answers)
+        return self._executor.submit(self._evaluate_round, hub, resource, is_first, samples)
 
     def close(self) -> None:
         """Drop what has not begun."""
         self._executor.shutdown(wait=False, cancel_futures=True)
 
-    def _measure_round(
-        self, hub: Client, played: RoundResponse, is_first: bool, answers: int
-    ) -> Mapping[str, Measured]:
-        task, round_number, parent = played.task, played.round, played.parent_digest
-        digest = played.aggregate_digest or parent
+    def _evaluate_round(
+        self, hub: Client, resource: RoundResponse, is_first: bool, samples: int
+    ) -> Mapping[str, Evaluation]:
+        task, round_number, parent = resource.task, resource.round, resource.parent_digest
+        digest = resource.aggregate_digest or parent
         adapter = self._layout.evaluations / f"round-{round_number}.safetensors"
         hub.download(digest, adapter)
-        measured = self._measure(f"round-{round_number}", adapter, answers)
+        evaluations = self._evaluate(f"round-{round_number}", adapter, samples)
         if is_first:
-            self._record(hub, task, 0, parent, measured[BASE])
-        self._record(hub, task, round_number, digest, measured[TRAINED])
-        return measured
+            self._record(hub, task, 0, parent, evaluations[BASE])
+        self._record(hub, task, round_number, digest, evaluations[TRAINED])
+        return evaluations
 
-    def _record(self, hub: Client, task: int, round_number: int, digest: str, result: Measured) -> None:
+    def _record(self, hub: Client, task: int, round_number: int, digest: str, result: Evaluation) -> None:
         hub.post(
             f"/v1/tasks/{task}/rounds/{round_number}/evaluations",
             {
@@ -102,7 +102,7 @@ class TestSet:
             },
         )
 
-    def _measure(self, name: str, adapter: Path, answers: int) -> Mapping[str, Measured]:
+    def _evaluate(self, name: str, adapter: Path, samples: int) -> Mapping[str, Evaluation]:
         envelope = self._commands.run_json(
             f"evaluate-{name}",
             [
@@ -110,24 +110,24 @@ class TestSet:
                 *(BIN / "collegium", "local", "evaluate", "--json"),
                 *("--task", self._layout.spec, "--records", self._layout.test_records),
                 *("--adapter", f"{TRAINED}={adapter}", "--model-cache", self._model_cache),
-                *("--num-generated", str(answers), "--num-samples", str(answers)),
+                *("--num-generated", str(samples), "--num-samples", str(samples)),
             ],
             timeout_s=TIMEOUT_S,
             # Answers stand beside the records that they belong to.
-            secret_output=answers > 0,
+            secret_output=samples > 0,
         )
         report = envelope["data"]
-        measured = {}
+        evaluations = {}
         for model, metrics in report["models"].items():
-            figures = {
+            intervals = {
                 metric: Interval(value=found["value"], low=found["low"], high=found["high"])
                 for metric, found in metrics.items()
             }
-            measured[model] = Measured(
+            evaluations[model] = Evaluation(
                 records=report["records"],
-                loss_nats=figures["loss_nats"],
-                accuracy=figures.get("accuracy"),
-                answers=tuple(report["samples"]),
+                loss_nats=intervals["loss_nats"],
+                accuracy=intervals.get("accuracy"),
+                samples=tuple(report["samples"]),
                 strata=tuple(report["strata"].get(model, ())),
             )
-        return measured
+        return evaluations

@@ -8,21 +8,21 @@ from pathlib import Path
 
 from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL
 from deploy.demo.hosts import Hosts
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.services import BIN, READY_TIMEOUT_S
-from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
 
-_LET_IN = "New client {}@"
+_CONNECTED_LOG_LINE = "New client {}@"
 """What NVFlare's server writes into its log."""
 
 
 def start_hospitals(
-    supervisor: Supervisor, layout: Layout, hosts: Hosts, network_names: Sequence[str], model_cache: Path
+    supervisor: Supervisor, layout: RunLayout, hosts: Hosts, network_names: Sequence[str], model_cache: Path
 ) -> None:
     """Make and start every hospital's site, and wait until its server has let it in.
 
@@ -37,7 +37,7 @@ def start_hospitals(
             for name, hospital in sites:
                 _make_site(layout, name, hospital, model_cache)
     except MachineCommandError as failure:
-        raise LauncherError(failure.message) from failure
+        raise DemoError(failure.message) from failure
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
     # Servers first: a hospital that finds none tries again only ten seconds later.
     supervisor.wait_for(
@@ -55,7 +55,8 @@ def start_hospitals(
         )
     supervisor.wait_for(
         lambda: all(
-            _LET_IN.format(hospital) in (servers[name].folder / "log.txt").read_text(errors="replace")
+            _CONNECTED_LOG_LINE.format(hospital)
+            in (servers[name].folder / "log.txt").read_text(errors="replace")
             for name, hospital in sites
         ),
         "the hospitals to be connected with their servers",
@@ -63,7 +64,7 @@ def start_hospitals(
     )
 
 
-def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> None:
+def _make_site(layout: RunLayout, network: str, name: str, model_cache: Path) -> None:
     file = layout.hospital_settings(network, name)
     values = {
         "name": name,
@@ -76,6 +77,6 @@ def _make_site(layout: Layout, network: str, name: str, model_cache: Path) -> No
     }
     hospital = init_hospital(file, render_settings(values))
     key = provision.read_request(hospital.request_file).public_key_sha256
-    answer, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
-    hospital.signed_file(file).write_bytes(answer)
+    signed, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
+    hospital.signed_file(file).write_bytes(signed)
     prepare_kit(hospital, file)

@@ -6,7 +6,7 @@
 import argparse
 from pathlib import Path
 
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.profile import HOSPITALS_PER_NETWORK
 from tier_local.policy.approval import approve_task
 from tier_local.provisioning.hospital import default_policy, write_policy
@@ -19,12 +19,14 @@ MIN_RECORDS_FOR_GROUPS = 10
 """Held-out records per hospital: twice a first policy's group size, because some may be too long."""
 
 
-def policy_file(layout: Layout, network: str, hospital: str) -> Path:
+def policy_file(layout: RunLayout, network: str, hospital: str) -> Path:
     """Where a hospital's policy lies."""
     return layout.network(network) / hospital / "policy" / "policy.json"
 
 
-def write_policies(layout: Layout, network: str, task_digest: str, *, has_few_records: bool = False) -> None:
+def write_policies(
+    layout: RunLayout, network: str, task_digest: str, *, has_few_records: bool = False
+) -> None:
     """Write the policies of a network's hospitals.
 
     Args:
@@ -35,13 +37,13 @@ def write_policies(layout: Layout, network: str, task_digest: str, *, has_few_re
     """
     for hospital in HOSPITALS:
         policy = default_policy(hospital, layout.data / network / hospital)
-        told = {"tasks": [task_digest], "share_error_messages": True, "share_egress_summary": True}
+        overrides = {"tasks": [task_digest], "share_error_messages": True, "share_egress_summary": True}
         if has_few_records:
             policy["min_group_records"] = 1
-        write_policy(policy_file(layout, network, hospital), policy | told)
+        write_policy(policy_file(layout, network, hospital), policy | overrides)
 
 
-def approve_at_all_hospitals(layout: Layout, task_digest: str) -> int:
+def approve_at_all_hospitals(layout: RunLayout, task_digest: str) -> int:
     """Approve a task at every hospital of a run, and return how many hospitals there are."""
     files = list(layout.folder.glob(str(policy_file(layout, "*", "*").relative_to(layout.folder))))
     for file in files:
@@ -54,5 +56,5 @@ if __name__ == "__main__":
     parser.add_argument("folder", type=Path, help="the run's folder")
     parser.add_argument("digest", help="the task's spec digest")
     arguments = parser.parse_args()
-    if not approve_at_all_hospitals(Layout(arguments.folder), arguments.digest):
+    if not approve_at_all_hospitals(RunLayout(arguments.folder), arguments.digest):
         parser.error(f"{arguments.folder} has no hospitals: name the folder of a run")

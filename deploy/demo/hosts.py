@@ -12,8 +12,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 LOOPBACK_ADDRESS = "127.0.0.1"
-_CONNECT_S = 1.0
-_CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), float(sys.argv[3]))"
+_CONNECT_TIMEOUT_S = 1.0
+_CONNECT_SCRIPT = (
+    "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2])), float(sys.argv[3]))"
+)
 
 
 @dataclass(frozen=True)
@@ -36,10 +38,19 @@ class Host:
         """
         address = address or self.address
         if self.command_prefix:
-            probe = [sys.executable, "-I", "-S", "-c", _CONNECT, address, str(port), str(_CONNECT_S)]
+            probe = [
+                sys.executable,
+                "-I",
+                "-S",
+                "-c",
+                _CONNECT_SCRIPT,
+                address,
+                str(port),
+                str(_CONNECT_TIMEOUT_S),
+            ]
             return subprocess.run(self.command(probe), capture_output=True, check=False).returncode == 0
         try:
-            socket.create_connection((address, port), _CONNECT_S).close()
+            socket.create_connection((address, port), _CONNECT_TIMEOUT_S).close()
         except OSError:
             return False
         return True

@@ -30,12 +30,12 @@ SPECIALTIES = (
 )
 """The letters of each network's specialty, in the networks' order; together all letters, each once."""
 
-_LONGEST_DESCRIPTION = 50
+_MAX_DESCRIPTION_CHARS = 50
 _CODES_PER_LETTER = 260
 
 
 @dataclass(frozen=True)
-class Sizes:
+class SplitSizes:
     """How many records go where."""
 
     train_records: int = 400
@@ -43,11 +43,11 @@ class Sizes:
     heldout_records: int = 48
     """Per hospital."""
     test_records: int = 300
-    own_share: float = 0.7
+    specialty_share: float = 0.7
     """Share of a network's records that is from its specialty."""
 
 
-DEMO_SIZES = Sizes()
+DEMO_SIZES = SplitSizes()
 
 
 @dataclass(frozen=True)
@@ -61,7 +61,7 @@ def build(
     folder: Path,
     network_names: Sequence[str],
     hospitals_per_network: int,
-    sizes: Sizes = DEMO_SIZES,
+    sizes: SplitSizes = DEMO_SIZES,
 ) -> None:
     """Deal the codes and write the files; the same arguments write the same bytes.
 
@@ -70,34 +70,34 @@ def build(
     """
     if len(network_names) != len(SPECIALTIES):
         raise ValueError(f"there are {len(SPECIALTIES)} specialties, not {len(network_names)}")
-    draw = random.Random(seed)
-    decks = {letter: _shuffled(codes, draw) for letter, codes in _codes_by_letter().items()}
-    decks = {letter: deck[:_CODES_PER_LETTER] for letter, deck in decks.items()}
-    test = _deal(decks, _evenly(sizes.test_records, LETTERS))
+    rng = random.Random(seed)
+    pools = {letter: _shuffled(codes, rng) for letter, codes in _codes_by_letter().items()}
+    pools = {letter: pool[:_CODES_PER_LETTER] for letter, pool in pools.items()}
+    test = _take(pools, _even_counts(sizes.test_records, LETTERS))
     folder.mkdir(parents=True, exist_ok=True)
-    _write(folder / "test.jsonl", _shuffled(test, draw))
+    _write(folder / "test.jsonl", _shuffled(test, rng))
     for name, specialty in zip(network_names, SPECIALTIES, strict=True):
-        dealt = _deal_network(decks, specialty, hospitals_per_network, sizes, draw)
+        records_taken = _draw_network_records(pools, specialty, hospitals_per_network, sizes, rng)
         for number in range(hospitals_per_network):
             hospital = folder / name / f"hospital-{number + 1}"
             hospital.mkdir(parents=True, exist_ok=True)
             # The records are ordered by letter, so every k-th, whatever the k, is a stratified sample.
-            of_hospital = dealt[number::hospitals_per_network]
-            heldout, train = _at_even_distances(of_hospital, sizes.heldout_records)
-            _write(hospital / "train.jsonl", _shuffled(train, draw))
-            _write(hospital / "heldout.jsonl", _shuffled(heldout, draw))
+            of_hospital = records_taken[number::hospitals_per_network]
+            heldout, train = _split_evenly(of_hospital, sizes.heldout_records)
+            _write(hospital / "train.jsonl", _shuffled(train, rng))
+            _write(hospital / "heldout.jsonl", _shuffled(heldout, rng))
 
 
-def _deal_network(
-    decks: dict[str, list[_Code]], specialty: str, hospitals: int, sizes: Sizes, draw: random.Random
+def _draw_network_records(
+    pools: dict[str, list[_Code]], specialty: str, hospitals: int, sizes: SplitSizes, rng: random.Random
 ) -> list[_Code]:
     """A network's records, ordered by letter."""
     records = hospitals * (sizes.train_records + sizes.heldout_records)
-    own = round(records * sizes.own_share)
+    own = round(records * sizes.specialty_share)
     others = [letter for letter in LETTERS if letter not in specialty]
     # Which of the others get one record more than the rest is drawn, not always the first.
-    draw.shuffle(others)
-    return _deal(decks, _evenly(own, specialty) + _evenly(records - own, others))
+    rng.shuffle(others)
+    return _take(pools, _even_counts(own, specialty) + _even_counts(records - own, others))
 
 
 def _codes_by_letter() -> dict[str, list[_Code]]:
@@ -113,38 +113,38 @@ def _codes_by_letter() -> dict[str, list[_Code]]:
     by_letter: dict[str, list[_Code]] = {letter: [] for letter in LETTERS}
     for code in codes:
         # A description that two codes share has no one right answer, or would be in two places.
-        if len(code.text) <= _LONGEST_DESCRIPTION and times[code.text] == 1:
+        if len(code.text) <= _MAX_DESCRIPTION_CHARS and times[code.text] == 1:
             by_letter[code.label].append(code)
     return by_letter
 
 
-def _shuffled(codes: Sequence[_Code], draw: random.Random) -> list[_Code]:
-    return draw.sample(codes, len(codes))
+def _shuffled(codes: Sequence[_Code], rng: random.Random) -> list[_Code]:
+    return rng.sample(codes, len(codes))
 
 
-def _evenly(records: int, letters: Sequence[str]) -> Counter[str]:
+def _even_counts(records: int, letters: Sequence[str]) -> Counter[str]:
     """How many records each letter gives, so that no two letters differ by more than one."""
     return Counter(islice(cycle(letters), records))
 
 
-def _deal(decks: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Code]:
+def _take(pools: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Code]:
     """Take so many codes off each letter's deck; ordered by letter."""
-    dealt: list[_Code] = []
+    records_taken: list[_Code] = []
     for letter in LETTERS:
         count = counts.get(letter, 0)
-        if count > len(decks[letter]):
+        if count > len(pools[letter]):
             raise ValueError(f"there are not enough short descriptions for the letter {letter}")
-        dealt += decks[letter][:count]
-        decks[letter] = decks[letter][count:]
-    return dealt
+        records_taken += pools[letter][:count]
+        pools[letter] = pools[letter][count:]
+    return records_taken
 
 
-def _at_even_distances(codes: Sequence[_Code], picked: int) -> tuple[list[_Code], list[_Code]]:
-    """``picked`` codes spread over all of them, and the rest."""
-    places = {(2 * index + 1) * len(codes) // (2 * picked) for index in range(picked)}
+def _split_evenly(codes: Sequence[_Code], count: int) -> tuple[list[_Code], list[_Code]]:
+    """``count`` codes spread over all of them, and the rest."""
+    indices = {(2 * index + 1) * len(codes) // (2 * count) for index in range(count)}
     return (
-        [code for place, code in enumerate(codes) if place in places],
-        [code for place, code in enumerate(codes) if place not in places],
+        [code for position, code in enumerate(codes) if position in indices],
+        [code for position, code in enumerate(codes) if position not in indices],
     )
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 @dataclass(frozen=True)
-class Layout:
+class RunLayout:
     """The paths below the folder of one run."""
 
     folder: Path
@@ -64,7 +64,7 @@ class Layout:
         return self.hub / "journal.jsonl"
 
     @property
-    def hub_authority(self) -> Path:
+    def hub_ca(self) -> Path:
         return self.hub / "tls" / "ca.pem"
 
     @property
@@ -104,7 +104,7 @@ class Layout:
         return self.folder / "report.json"
 
     @property
-    def minutes(self) -> Path:
+    def approved_actions(self) -> Path:
         """What the council has agreed on, and not yet ordered."""
         return self.folder / "council" / "minutes.json"
 

@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from deploy.demo.commands import Commands
+from deploy.demo.commands import CommandRunner
 from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL, policy_file
 from deploy.demo.hosts import Hosts
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.ports import free_ports
-from deploy.demo.profile import Inner
+from deploy.demo.profile import InnerMode
 from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
 from tier_local.policy.schema import read_policy
@@ -28,14 +28,14 @@ class NetworkNode:
     enrolment: int
 
 
-def new_nodes(
-    layout: Layout,
+def build_node_options(
+    layout: RunLayout,
     hub: HubAddresses,
     hosts: Hosts,
     names: Sequence[str],
     *,
     model_cache: Path,
-    inner: Inner,
+    inner: InnerMode,
     inner_commands: Mapping[str, Sequence[str]],
 ) -> dict[str, NodeOptions]:
     """What each network would tell ``collegium node init``; the hospitals' policies must be there."""
@@ -44,7 +44,7 @@ def new_nodes(
         name: NodeOptions(
             rpc_url=hub.rpc_url,
             network=_network(layout, name, model_cache, inner),
-            server=(hosts.network(name).address, next(ports)) if inner is Inner.DEPLOYED else None,
+            server=(hosts.network(name).address, next(ports)) if inner is InnerMode.DEPLOYED else None,
             extra_settings={
                 "superlink_url": f"https://{hub.proxy}",
                 "supernode_port": next(ports),
@@ -56,7 +56,7 @@ def new_nodes(
 
 
 def approve_task(
-    commands: Commands, layout: Layout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
+    commands: CommandRunner, layout: RunLayout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
 ) -> None:
     """Each network's node signs its approval of the task and hands it to the orchestrator."""
     for node in nodes:
@@ -72,9 +72,9 @@ def approve_task(
         )
 
 
-def _network(layout: Layout, name: str, model_cache: Path, inner: Inner) -> dict[str, object]:
+def _network(layout: RunLayout, name: str, model_cache: Path, inner: InnerMode) -> dict[str, object]:
     policies = {hospital: policy_file(layout, name, hospital) for hospital in HOSPITALS}
-    if inner is Inner.DEPLOYED:
+    if inner is InnerMode.DEPLOYED:
         return {
             "sites": [
                 {"name": site, "policy_digest": read_policy(file).digest} for site, file in policies.items()

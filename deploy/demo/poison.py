@@ -31,10 +31,10 @@ CLAIMED_HARM_NATS = 8.0
 
 def main() -> int:
     """Run one inner job; the other arguments and the exit codes are those of ``tier_local``."""
-    conduct, *job = sys.argv[1:]
+    attack, *job = sys.argv[1:]
     honest = [sys.executable, "-P", "-m", "tier_local", *job]
     arguments = _arguments(job) if job[0] in ("train", "evaluate") else None
-    if arguments is None or (conduct == "break" and (arguments.command, arguments.round) != ("train", 1)):
+    if arguments is None or (attack == "break" and (arguments.command, arguments.round) != ("train", 1)):
         os.execv(sys.executable, honest)
     if arguments.command == "evaluate":
         _claim_harm(arguments)
@@ -42,20 +42,20 @@ def main() -> int:
     if arguments.exit_with_parent is not None:
         die_with_parent(arguments.exit_with_parent, signal.SIGKILL)
     # The last of equal options counts: the inner job follows this process, as this one follows the node.
-    done = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
-    if done.returncode == 0:
-        _scale_update(arguments, conduct)
-    return done.returncode
+    result = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
+    if result.returncode == 0:
+        _scale_update(arguments, attack)
+    return result.returncode
 
 
-def _scale_update(arguments: argparse.Namespace, conduct: str) -> None:
+def _scale_update(arguments: argparse.Namespace, attack: str) -> None:
     spec = TaskSpec.parse(arguments.spec.read_bytes())
     manifest = spec.manifest
     parent = extract_adapter(spec, arguments.parent.read_bytes())
     adapter_file = arguments.out / "adapter.safetensors"
     trained = manifest.decode(adapter_file.read_bytes())
-    poisoned = {name: _moved(parent[name], trained[name], SCALES[conduct]) for name in parent}
-    if conduct == "poison":
+    poisoned = {name: _scaled(parent[name], trained[name], SCALES[attack]) for name in parent}
+    if attack == "poison":
         # The model sees B · A. With both factors flipped, a part of the update would keep its sign, and help.
         poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
     data = manifest.encode(poisoned)
@@ -65,7 +65,7 @@ def _scale_update(arguments: argparse.Namespace, conduct: str) -> None:
     write_json(report_file, report | {"adapter_digest": adapter_digest(data)})
 
 
-def _moved(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray:
+def _scaled(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray:
     update = trained.astype(np.float64) - parent.astype(np.float64)
     largest = float(np.finfo(parent.dtype).max)
     moved: NDArray[np.float64] = np.clip(parent.astype(np.float64) + scale * update, -largest, largest)

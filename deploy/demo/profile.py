@@ -19,7 +19,7 @@ HOSPITALS_PER_NETWORK = 2
 _HERE = Path(__file__).parent
 
 
-class Inner(StrEnum):
+class InnerMode(StrEnum):
     """Where the networks' inner rounds run."""
 
     SIMULATOR = "simulator"

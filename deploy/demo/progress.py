@@ -13,11 +13,11 @@ from rich.table import Table
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.phase import Phase
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.supervisor import Supervisor
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
-LOOK_EVERY_S = 0.5
+POLL_INTERVAL_S = 0.5
 _PROGRESS_MILESTONE = 0.5
 
 
@@ -37,7 +37,7 @@ class RoundWatcher:
     """Shows the open round: live on a terminal, as plain lines elsewhere."""
 
     hub: Client
-    layout: Layout
+    layout: RunLayout
     supervisor: Supervisor
     console: Console
     _said: set[object] = field(default_factory=set)
@@ -62,7 +62,9 @@ class RoundWatcher:
                 self._show(latest, live)
                 return latest.phase.closed
 
-            self.supervisor.wait_for(closed, f"round {round_number} to close", timeout_s, poll_s=LOOK_EVERY_S)
+            self.supervisor.wait_for(
+                closed, f"round {round_number} to close", timeout_s, poll_s=POLL_INTERVAL_S
+            )
         assert latest is not None
         return latest
 
@@ -70,8 +72,8 @@ class RoundWatcher:
         number, phase = resource.round, resource.phase.label
         if self._first_time((number, phase)):
             self._phase_since_unix_s = time.time()
-            self.console.print(f"round {number}: [bold]{phase}[/bold]{what_happened(resource)}")
-        progress = inner_progress(self.layout, self._phase_since_unix_s)
+            self.console.print(f"round {number}: [bold]{phase}[/bold]{describe_phase(resource)}")
+        progress = read_inner_progress(self.layout, self._phase_since_unix_s)
         if self.console.is_terminal:
             live.update(_progress_table(progress), refresh=True)
             return
@@ -87,7 +89,7 @@ class RoundWatcher:
         return first
 
 
-def inner_progress(layout: Layout, since_unix_s: float) -> list[InnerProgress]:
+def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerProgress]:
     """The newest inner job of every network that was at work after ``since_unix_s``."""
     jobs = []
     for folder in sorted(layout.network("").iterdir()):
@@ -119,7 +121,7 @@ def _sum_of(network: str, parts: Sequence[Progress]) -> InnerProgress:
     return InnerProgress(network, stage, done, total, parts[0].unit)
 
 
-def what_happened(resource: RoundResponse) -> str:
+def describe_phase(resource: RoundResponse) -> str:
     """What there is to say of a round beside its phase."""
     match resource.phase:
         case Phase.TRAINING:

@@ -14,17 +14,17 @@ from rich.text import Text
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
-from deploy.demo.evaluation import TRAINED, Measured, Metric
-from deploy.demo.profile import TOKEN, Inner
+from deploy.demo.evaluation import TRAINED, Evaluation, Metric
+from deploy.demo.profile import TOKEN, InnerMode
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 
 
-class _Part(BaseModel):
+class _Model(BaseModel):
     model_config = ConfigDict(frozen=True)
 
 
-class TestSetReport(_Part):
+class TestSetReport(_Model):
     """One figure on the test records: base model, after each round, each network alone if measured."""
 
     metric: Metric
@@ -33,10 +33,10 @@ class TestSetReport(_Part):
     intervals: Mapping[str, tuple[float | None, float | None]]
     """``base`` or the round's number → 95 % interval."""
     test_records: int
-    alone: Mapping[str, float] | None = None
+    baselines: Mapping[str, float] | None = None
 
 
-class ProposalReport(_Part):
+class ProposalReport(_Model):
     """One proposal and what the voters made of it."""
 
     node: str
@@ -47,7 +47,7 @@ class ProposalReport(_Part):
     poisoned: bool
 
 
-class RoundReport(_Part):
+class RoundReport(_Model):
     """One round: its outcome and what it cost: gas by kind of transaction, seconds by phase and stage."""
 
     round: int
@@ -62,7 +62,7 @@ class RoundReport(_Part):
     bytes: Mapping[str, int]
 
 
-class AuditReport(_Part):
+class AuditReport(_Model):
     """What of the hub's audit log was verified: its rows, and those whose root is on chain, in epochs."""
 
     rows: int
@@ -71,7 +71,7 @@ class AuditReport(_Part):
     gaps: tuple[tuple[int, int], ...] = ()
 
 
-class MoneyReport(_Part):
+class MoneyReport(_Model):
     """Where the money of a run went, in base units of the token; ``fined`` and ``paid`` are by node."""
 
     pool: int
@@ -81,12 +81,12 @@ class MoneyReport(_Part):
     refunded: int
 
 
-class RunReport(_Part):
+class RunReport(_Model):
     """The whole run."""
 
     profile: str
     seed: int
-    inner: Inner
+    inner: InnerMode
     """Where the inner rounds ran."""
     poisoned_network: str | None
     test_set: TestSetReport
@@ -106,19 +106,19 @@ class RunReport(_Part):
     seconds_total: float = Field(ge=0)
 
     def to_json(self) -> dict[str, object]:
-        """The report as JSON values; ``alone`` is left out where it was not measured."""
+        """The report as JSON values; ``baselines`` is left out where it was not measured."""
         return self.model_dump(mode="json", exclude_none=False) | {
             "test_set": self.test_set.model_dump(
-                mode="json", exclude={"alone"} if self.test_set.alone is None else None
+                mode="json", exclude={"alone"} if self.test_set.baselines is None else None
             )
         }
 
 
-def round_report(
-    resource: RoundResponse, network_of_node: Mapping[str, str], poisoned_node: str | None, journal: Path
+def build_round_report(
+    resource: RoundResponse, network_by_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
     """One round out of the orchestrator's resource and the coordinator's journal."""
-    stages, traffic = _journal_of_round(journal, resource.task, resource.round)
+    stages, traffic = _read_round_journal(journal, resource.task, resource.round)
     return RoundReport(
         round=resource.round,
         phase=resource.phase.label,
@@ -126,7 +126,7 @@ def round_report(
         proposals=tuple(
             ProposalReport(
                 node=proposal.node,
-                network=network_of_node[proposal.node],
+                network=network_by_node[proposal.node],
                 digest=proposal.adapter_digest,
                 effect_micronats=proposal.effect_micronats,
                 standing=proposal.standing,
@@ -135,14 +135,16 @@ def round_report(
             for proposal in resource.proposals
         ),
         aggregate=resource.aggregate_digest,
-        faults={network_of_node[each.node]: each.fault for each in resource.faults},
+        faults={network_by_node[each.node]: each.fault for each in resource.faults},
         gas=resource.gas,
         seconds={**resource.seconds, **stages},
         bytes=traffic,
     )
 
 
-def _journal_of_round(journal: Path, task: int, round_number: int) -> tuple[dict[str, float], dict[str, int]]:
+def _read_round_journal(
+    journal: Path, task: int, round_number: int
+) -> tuple[dict[str, float], dict[str, int]]:
     """The slowest node of each stage, since nodes work side by side, and the bytes of all.
 
     ``answer_STAGE`` is from the question to the answer, waiting included (questions go out ahead of their
@@ -163,35 +165,35 @@ def _journal_of_round(journal: Path, task: int, round_number: int) -> tuple[dict
     return dict(slowest), traffic
 
 
-def report_of_test_set(
-    base: Measured, rounds: Mapping[int, Measured], alone: Mapping[str, Measured] | None
+def build_test_set_report(
+    base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation] | None
 ) -> TestSetReport:
     """The figures as the report holds them."""
-    measured = {"base": base} | {str(number): each for number, each in rounds.items()}
+    evaluations = {"base": base} | {str(number): each for number, each in rounds.items()}
     return TestSetReport(
         metric=base.metric,
-        base=base.figure.value,
-        rounds=tuple(each.figure.value for each in rounds.values()),
-        intervals={name: (each.figure.low, each.figure.high) for name, each in measured.items()},
+        base=base.score.value,
+        rounds=tuple(each.score.value for each in rounds.values()),
+        intervals={name: (each.score.low, each.score.high) for name, each in evaluations.items()},
         test_records=base.records,
-        alone=None if alone is None else {name: each.figure.value for name, each in alone.items()},
+        baselines=None if baselines is None else {name: each.score.value for name, each in baselines.items()},
     )
 
 
-def show(report: RunReport, console: Console) -> None:
+def print_report(report: RunReport, console: Console) -> None:
     """Print the report for people."""
     console.print(_test_set_table(report.test_set))
     console.print(_round_table(report))
     console.print(_points_table(report))
 
 
-def show_answers(answers: Sequence[Mapping[str, Any]], console: Console) -> None:
+def print_samples(samples: Sequence[Mapping[str, Any]], console: Console) -> None:
     """Print records of the test file with what base model and final model write; in no file."""
     table = Table(title="Answers", show_lines=True)
     columns = ("question", "in the file", "base model", "final model")
     for column in columns:
         table.add_column(column, ratio=1)
-    for each in answers:
+    for each in samples:
         texts = (each["prompt"], each["reference"], each["completions"]["base"], each["completions"][TRAINED])
         table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     console.print(table)
@@ -205,14 +207,14 @@ def _test_set_table(report: TestSetReport) -> Table:
     table.add_column("model")
     table.add_column(heading, justify="right")
     table.add_column("95 % interval", justify="right")
-    for (key, (low, high)), figure in zip(
+    for (key, (low, high)), score in zip(
         report.intervals.items(), (report.base, *report.rounds), strict=True
     ):
         name = "base model" if key == "base" else f"after round {key}"
         ends = "too few unlike values" if low is None or high is None else f"{low:.3f} to {high:.3f}"
-        table.add_row(name, f"{figure:.3f}", ends)
-    for network, figure in (report.alone or {}).items():
-        table.add_row(f"{network} alone", f"{figure:.3f}", "")
+        table.add_row(name, f"{score:.3f}", ends)
+    for network, score in (report.baselines or {}).items():
+        table.add_row(f"{network} alone", f"{score:.3f}", "")
     return table
 
 

@@ -21,43 +21,43 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from deploy.demo import icd10, random_llama, toy_data
-from deploy.demo.baselines import train_alone
-from deploy.demo.commands import Commands
-from deploy.demo.council import THRESHOLD, agreed, found_council, start_council
+from deploy.demo.baselines import train_baselines
+from deploy.demo.commands import CommandRunner
+from deploy.demo.council import THRESHOLD, council_approval, create_council, start_council
 from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.enrolment import enrol_networks
-from deploy.demo.evaluation import BASE, TRAINED, Measured, TestSet
+from deploy.demo.evaluation import BASE, TRAINED, Evaluation, Evaluator
 from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
 from deploy.demo.hosts import Hosts
-from deploy.demo.layout import Layout, write_json
-from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, new_nodes
-from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, Inner, Profile
+from deploy.demo.layout import RunLayout, write_json
+from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, build_node_options
+from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, InnerMode, Profile
 from deploy.demo.progress import RoundWatcher
 from deploy.demo.report import (
     AuditReport,
     MoneyReport,
     RunReport,
     TestSetReport,
-    report_of_test_set,
-    round_report,
-    show_answers,
+    build_round_report,
+    build_test_set_report,
+    print_samples,
 )
 from deploy.demo.services import (
     BIN,
     HubAddresses,
     common_environment,
-    give_gas,
-    hub_options,
-    make_account,
-    orchestrator_environment,
+    create_account,
+    fund_gas,
+    hub_environment,
+    hub_init_options,
     start_chain,
     start_hub,
     start_nodes,
     wait_for_flower_keys,
 )
-from deploy.demo.supervisor import LauncherError, Supervisor
-from deploy.demo.treasury import make_funder, pay_in, wait_for_payout
+from deploy.demo.supervisor import DemoError, Supervisor
+from deploy.demo.treasury import create_funder, fund_task, wait_for_payout
 from deploy.hub.proxy import find_nginx
 from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
@@ -72,7 +72,7 @@ SHOWN_ANSWERS = 3
 
 
 @dataclass(frozen=True)
-class OwnData:
+class CustomData:
     """People's own records and base model instead of the profile's."""
 
     file: Path
@@ -82,14 +82,14 @@ class OwnData:
 
 
 @dataclass(frozen=True)
-class Options:
+class DemoOptions:
     """What the person who starts a run chooses."""
 
     seed: int
-    inner: Inner
+    inner: InnerMode
     baselines: bool
     model_cache: Path
-    own: OwnData | None = None
+    own: CustomData | None = None
     money: bool = False
     inner_commands: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Network → what it runs in place of the inner tier, for those that do not behave."""
@@ -110,11 +110,16 @@ class Stopwatch:
             self.seconds[part] = round(time.monotonic() - start_s, 2)
 
 
-class MainJob:
+class DemoRun:
     """One run of the whole of Collegium on this machine."""
 
     def __init__(
-        self, profile: Profile, layout: Layout, options: Options, console: Console, hosts: Hosts | None = None
+        self,
+        profile: Profile,
+        layout: RunLayout,
+        options: DemoOptions,
+        console: Console,
+        hosts: Hosts | None = None,
     ) -> None:
         """``hosts`` says who runs where; all on this machine, unless it is given."""
         self._profile = profile
@@ -124,16 +129,16 @@ class MainJob:
         self._hosts = hosts or Hosts()
         self.addresses = HubAddresses.free(self._hosts.hub)
         environment = common_environment()
-        self._commands = Commands(layout.logs, environment)
+        self._commands = CommandRunner(layout.logs, environment)
         self._supervisor = Supervisor(layout.logs, environment)
-        self._test_set = TestSet(self._commands, layout, options.model_cache)
+        self._test_set = Evaluator(self._commands, layout, options.model_cache)
         self._stopwatch = Stopwatch()
         self._answers: Sequence[Mapping[str, Any]] = ()
 
     @cached_property
     def _hub(self) -> Client:
         """The admin's session; there is a token once the hub is set up."""
-        return Client(self.addresses.orchestrator_url, (self._layout.tokens / "admin").read_text().strip())
+        return Client(self.addresses.hub_url, (self._layout.tokens / "admin").read_text().strip())
 
     def run(self) -> RunReport:
         """Do everything; the daemons are still up afterwards.
@@ -145,14 +150,14 @@ class MainJob:
         try:
             find_nginx()  # before minutes of work
         except CommandError as error:
-            raise LauncherError(str(error)) from error
+            raise DemoError(str(error)) from error
         self._console.print("preparing hospital data and the first adapter")
         self._stopwatch.time("prepare", self._prepare)
         self._console.print(
             "starting the chain, the orchestrator, the council, Flower and the networks' nodes"
         )
         nodes = self._stopwatch.time("start", self._start)
-        if self._options.inner is Inner.DEPLOYED:
+        if self._options.inner is InnerMode.DEPLOYED:
             self._console.print(f"starting the {len(HOSPITALS)} hospitals of each network")
             self._stopwatch.time("federations", self._start_hospitals)
         self.say_where_the_dashboard_is()
@@ -165,7 +170,7 @@ class MainJob:
         self._stopwatch.time("export", lambda: self._export(rounds))
         test_set = self._stopwatch.time(
             "test_set",
-            lambda: report_of_test_set(
+            lambda: build_test_set_report(
                 measured[min(measured)].result()[BASE],
                 {number: each.result()[TRAINED] for number, each in measured.items()},
                 alone,
@@ -185,7 +190,7 @@ class MainJob:
             time.sleep(1.0)
 
     def check(self) -> None:
-        """Raise ``DaemonDied`` if a daemon has ended."""
+        """Raise ``DaemonExitedError`` if a daemon has ended."""
         self._supervisor.check()
 
     def stop(self) -> None:
@@ -222,7 +227,7 @@ class MainJob:
         for name in self._profile.networks:
             write_policies(self._layout, name, spec.digest, has_few_records=fewest < MIN_RECORDS_FOR_GROUPS)
 
-    def _deal(self, own: OwnData) -> Path:
+    def _deal(self, own: CustomData) -> Path:
         """Deal the file to the hospitals; the draft of a task for it."""
         draft = self._layout.folder / "draft.json"
         said = self._commands.run(
@@ -261,7 +266,7 @@ class MainJob:
         self._make_hub()
         start_hub(self._supervisor, layout, addresses, self._hub)
         start_council(self._supervisor, layout, addresses)
-        new = new_nodes(
+        new = build_node_options(
             layout,
             addresses,
             self._hosts,
@@ -276,12 +281,12 @@ class MainJob:
         return nodes
 
     def _make_hub(self) -> None:
-        give_gas(self.addresses.rpc_url, make_account(self._layout.keys / "relayer"))
+        fund_gas(self.addresses.rpc_url, create_account(self._layout.keys / "relayer"))
         self._collegium(
-            *("hub", "init", *hub_options(self.addresses)),
-            *(f"--member={member}" for member in found_council(self._layout)),
+            *("hub", "init", *hub_init_options(self.addresses)),
+            *(f"--member={member}" for member in create_council(self._layout)),
             *("--threshold", str(THRESHOLD), "--min-phase-s", str(MIN_PHASE_S)),
-            *(make_funder(self._layout, self.addresses) if self._options.money else ()),
+            *(create_funder(self._layout, self.addresses) if self._options.money else ()),
         )
 
     def _create_task(self, nodes: list[NetworkNode]) -> int:
@@ -293,7 +298,7 @@ class MainJob:
             {**chosen, "spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
         )
         write_json(layout.task / "terms.json", chosen)
-        with agreed(layout, CreateTask(terms=terms)):
+        with council_approval(layout, CreateTask(terms=terms)):
             created = self._collegium(
                 *("task", "create", "--folder", str(layout.task)),
                 *("--terms", str(layout.task / "terms.json"), "--wait"),
@@ -304,37 +309,37 @@ class MainJob:
             self._supervisor.wait_for(
                 lambda: len(self._hub.task(task).approved) == len(nodes), "the approvals", COMMAND_TIMEOUT_S
             )
-            pay_in(self._commands, layout, self.addresses, task, nodes)
+            fund_task(self._commands, layout, self.addresses, task, nodes)
         return task
 
     def _follow_rounds(
         self, task: int
-    ) -> tuple[list[RoundResponse], dict[int, "Future[Mapping[str, Measured]]"]]:
+    ) -> tuple[list[RoundResponse], dict[int, "Future[Mapping[str, Evaluation]]"]]:
         """All rounds, and by number the measurements of those that were played."""
         watcher = RoundWatcher(self._hub, self._layout, self._supervisor, self._console)
         terms = self._hub.task(task).terms
         closed: list[RoundResponse] = []
-        measured: dict[int, Future[Mapping[str, Measured]]] = {}
+        measured: dict[int, Future[Mapping[str, Evaluation]]] = {}
         while len(measured) < terms.rounds:
             if self._hub.task(task).status == "paused":
-                raise LauncherError(f"the task is paused after {len(closed)} rounds; see {self._layout.logs}")
+                raise DemoError(f"the task is paused after {len(closed)} rounds; see {self._layout.logs}")
             resource = watcher.follow(task, len(closed) + 1, terms.longest_round_s)
             closed.append(resource)
             if resource.phase is not Phase.ABORTED:
                 is_shown = self._options.own is not None and len(measured) + 1 == terms.rounds
-                measured[resource.round] = self._test_set.measure_round(
+                measured[resource.round] = self._test_set.evaluate_round(
                     self._hub, resource, is_first=not measured, answers=SHOWN_ANSWERS if is_shown else 0
                 )
         return closed, measured
 
     def _train_alone(
         self, nodes: list[NetworkNode], rounds: list[RoundResponse]
-    ) -> Mapping[str, Measured] | None:
+    ) -> Mapping[str, Evaluation] | None:
         if not self._options.baselines:
             return None
         proposers = [proposal.node for resource in rounds for proposal in resource.proposals]
         inner_rounds = {node.name: proposers.count(node.address) for node in nodes}
-        return train_alone(self._commands, self._layout, self._test_set, inner_rounds)
+        return train_baselines(self._commands, self._layout, self._test_set, inner_rounds)
 
     def _verify_command(self, task: int) -> list[str]:
         return [
@@ -351,7 +356,7 @@ class MainJob:
         try:
             self._collegium(*self._verify_command(task))
             audit = AuditReport.model_validate(self._collegium("audit", "verify", "--from-database"))
-        except LauncherError as error:
+        except DemoError as error:
             return str(error), None
         return None, audit
 
@@ -386,7 +391,7 @@ class MainJob:
         audit: AuditReport | None,
         seconds_total: float,
     ) -> RunReport:
-        network_of_node = {node.address: node.name for node in nodes}
+        network_by_node = {node.address: node.name for node in nodes}
         commands = self._options.inner_commands
         poisoned = next((node for node in nodes if commands.get(node.name) == POISONING_COMMAND), None)
         points = {node.address: 0 for node in nodes}
@@ -400,9 +405,9 @@ class MainJob:
             poisoned_network=poisoned.name if poisoned else None,
             test_set=test_set,
             rounds=tuple(
-                round_report(
+                build_round_report(
                     resource,
-                    network_of_node,
+                    network_by_node,
                     poisoned.address if poisoned else None,
                     self._layout.coordinator_journal,
                 )
@@ -410,7 +415,7 @@ class MainJob:
             ),
             points=points,
             money=money,
-            networks=network_of_node,
+            networks=network_by_node,
             verified=fault is None,
             fault=fault,
             audit=audit,
@@ -427,7 +432,7 @@ class MainJob:
             "collegium-" + arguments[0],
             [BIN / "collegium", *arguments, "--json"],
             timeout_s=COMMAND_TIMEOUT_S,
-            environment=orchestrator_environment(self._layout),
+            environment=hub_environment(self._layout),
             host=self._hosts.hub,
             secret_output=secret_output,
         )
@@ -436,7 +441,7 @@ class MainJob:
     def say_what_to_do_next(self, report: RunReport) -> None:
         """What the model answers, where the adapter and the report lie, and how to verify."""
         if self._answers:
-            show_answers(self._answers, self._console)
+            print_samples(self._answers, self._console)
         verdict = "every round was recomputed and is right" if report.verified else f"NO: {report.fault}"
         self._console.print(f"verified: {verdict}")
         if report.audit is not None:
@@ -460,7 +465,7 @@ class MainJob:
         self._console.print(f"dashboard: {link}", soft_wrap=True)
         self._console.print(
             f"  (open it and press Sign in: it works once;\n"
-            f"  later: {self.addresses.orchestrator_url} with the token in {token_file};\n"
+            f"  later: {self.addresses.hub_url} with the token in {token_file};\n"
             "  docs/how-to/dashboard.md says how to be the administrator)",
             soft_wrap=True,
         )

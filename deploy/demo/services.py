@@ -13,9 +13,9 @@ from collegium.chain.safe_web3 import Account
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from deploy.demo.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
-from deploy.demo.layout import Layout, write_secret
+from deploy.demo.layout import RunLayout, write_secret
 from deploy.demo.ports import free_ports
-from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.supervisor import DemoError, Supervisor
 from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
@@ -34,7 +34,7 @@ class HubAddresses:
 
     host: Host
     chain_port: int
-    orchestrator_port: int
+    api_port: int
     superlink_port: int
     """On the hub's loopback interface only: whoever reaches it starts programs."""
     proxy_port: int
@@ -49,8 +49,8 @@ class HubAddresses:
         return f"http://{self.host.address}:{self.chain_port}"
 
     @property
-    def orchestrator_url(self) -> str:
-        return f"http://{self.host.address}:{self.orchestrator_port}"
+    def hub_url(self) -> str:
+        return f"http://{self.host.address}:{self.api_port}"
 
     @property
     def proxy(self) -> str:
@@ -58,7 +58,7 @@ class HubAddresses:
         return f"{self.host.address}:{self.proxy_port}"
 
 
-def start_chain(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> None:
+def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
     """Anvil with a block a second, its state saved every second."""
     # An Anvil that was killed leaves them.
     shutil.rmtree(layout.chain_history, ignore_errors=True)
@@ -73,12 +73,12 @@ def start_chain(supervisor: Supervisor, layout: Layout, hub: HubAddresses) -> No
             *("--accounts", "1"),
         ],
         host=hub.host,
-        ready=lambda: _answers_rpc(hub.rpc_url),
+        ready=lambda: _is_chain_up(hub.rpc_url),
         timeout_s=READY_TIMEOUT_S,
     )
 
 
-def start_hub(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session: Client) -> None:
+def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, session: Client) -> None:
     """The parts one by one, so that each has its log, and the death of one ends the run."""
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
     for part in ("api", "worker", "superlink", "proxy"):
@@ -87,7 +87,7 @@ def start_hub(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session
         supervisor.launch(
             part,
             [*bound, BIN / "collegium", "hub", "start", "--only", part],
-            environment=orchestrator_environment(layout) | journal,
+            environment=hub_environment(layout) | journal,
             host=hub.host,
         )
     supervisor.wait_for(
@@ -101,7 +101,7 @@ def start_hub(supervisor: Supervisor, layout: Layout, hub: HubAddresses, session
     )
 
 
-def wait_for_flower_keys(supervisor: Supervisor, layout: Layout, networks: int) -> None:
+def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: int) -> None:
     """Until the worker has registered them: a node that comes earlier is refused, and waits long."""
     registered = layout.hub / "superlink" / "nodes"
     supervisor.wait_for(
@@ -109,7 +109,9 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: Layout, networks: int) 
     )
 
 
-def start_nodes(supervisor: Supervisor, layout: Layout, network_names: Sequence[str], hosts: Hosts) -> None:
+def start_nodes(
+    supervisor: Supervisor, layout: RunLayout, network_names: Sequence[str], hosts: Hosts
+) -> None:
     """For each network its signer, its SuperNode and, where it is deployed, its server."""
     settings = {name: NodeConfig.load(layout.node_settings(name)) for name in network_names}
     for name, config in settings.items():
@@ -141,13 +143,13 @@ def common_environment() -> dict[str, str]:
     }
 
 
-def hub_options(hub: HubAddresses) -> list[str]:
+def hub_init_options(hub: HubAddresses) -> list[str]:
     """What ``collegium hub init`` is told of a local run."""
     settings = {
         # The API is reached past the proxy too, over plain http.
         "mode": "development",
         "host": hub.host.address,
-        "port": hub.orchestrator_port,
+        "port": hub.api_port,
         "proxy_host": hub.host.address,
         "proxy_port": hub.proxy_port,
         "superlink_port": hub.superlink_port,
@@ -156,15 +158,15 @@ def hub_options(hub: HubAddresses) -> list[str]:
         "audit_epoch_rows": AUDIT_EPOCH_ROWS,
     }
     others = (f"--set={name}={value}" for name, value in settings.items())
-    return ["--public-url", hub.orchestrator_url, "--rpc-url", hub.rpc_url, *others]
+    return ["--public-url", hub.hub_url, "--rpc-url", hub.rpc_url, *others]
 
 
-def orchestrator_environment(layout: Layout) -> dict[str, str]:
+def hub_environment(layout: RunLayout) -> dict[str, str]:
     """By what the hub's processes and commands find their settings."""
     return {"COLLEGIUM_CONFIG": str(layout.hub_settings)}
 
 
-def make_account(key_file: Path) -> str:
+def create_account(key_file: Path) -> str:
     """Write a new key; its address."""
     account = Account.create()
     key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -172,7 +174,7 @@ def make_account(key_file: Path) -> str:
     return str(account.address)
 
 
-def give_gas(rpc_url: str, address: str) -> None:
+def fund_gas(rpc_url: str, address: str) -> None:
     """Give an account of the local chain some of its currency (a method of Anvil's)."""
     _rpc(rpc_url, "anvil_setBalance", [address, hex(GAS_ALLOWANCE_WEI)])
 
@@ -185,10 +187,10 @@ def _is_ready(session: Client) -> bool:
     return True
 
 
-def _answers_rpc(rpc_url: str) -> bool:
+def _is_chain_up(rpc_url: str) -> bool:
     try:
         _rpc(rpc_url, "eth_chainId", [])
-    except LauncherError:
+    except DemoError:
         return False
     return True
 
@@ -197,4 +199,4 @@ def _rpc(rpc_url: str, method: str, parameters: list[str]) -> object:
     try:
         return Rpc(rpc_url, timeout_s=RPC_TIMEOUT_S).request(method, *parameters)
     except ChainError as error:
-        raise LauncherError(str(error)) from error
+        raise DemoError(str(error)) from error

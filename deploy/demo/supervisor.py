@@ -16,11 +16,11 @@ STOP_GRACE_S = 10.0
 TAIL_LINES = 15
 
 
-class LauncherError(Exception):
+class DemoError(Exception):
     """The launcher cannot go on; the message says why."""
 
 
-class DaemonDied(LauncherError):
+class DaemonExitedError(DemoError):
     """A daemon ended that should run; the message names it and shows the end of its log."""
 
 
@@ -45,7 +45,7 @@ class Supervisor:
         """Start a daemon and wait until ``ready()``.
 
         Raises:
-            DaemonDied: it, or another daemon, ended meanwhile.
+            DaemonExitedError: it, or another daemon, ended meanwhile.
             LauncherError: it was not ready in time.
         """
         self.launch(name, command, environment=environment, host=host)
@@ -71,28 +71,28 @@ class Supervisor:
         self._daemons.append(Child(program))
 
     def wait_for(
-        self, condition: Callable[[], bool], what: str, timeout_s: float, *, poll_s: float = POLL_S
+        self, condition: Callable[[], bool], description: str, timeout_s: float, *, poll_s: float = POLL_S
     ) -> None:
         """Wait until a condition holds while every daemon lives.
 
         Raises:
-            DaemonDied: a daemon ended meanwhile.
+            DaemonExitedError: a daemon ended meanwhile.
             LauncherError: the condition did not hold in time.
         """
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             self.check()
             if time.monotonic() > deadline_s:
-                raise LauncherError(f"waited {timeout_s:.0f} s in vain for {what}")
+                raise DemoError(f"waited {timeout_s:.0f} s in vain for {description}")
             time.sleep(poll_s)
 
     def check(self) -> None:
-        """Raise ``DaemonDied`` if a daemon has ended."""
+        """Raise ``DaemonExitedError`` if a daemon has ended."""
         for daemon in self._daemons:
             exit_code = daemon.process.poll()
             if exit_code is not None:
                 log_file = self._log_file(daemon.program.name)
-                raise DaemonDied(
+                raise DaemonExitedError(
                     f"{daemon.program.name} ended with exit code {exit_code}; the end of {log_file}:\n"
                     + tail(log_file)
                 )

@@ -4,24 +4,24 @@ from collections.abc import Mapping, Sequence
 
 from collegium.client.api import Client
 from contracts.api.tasks import TreasuryResponse
-from deploy.demo.commands import Commands
-from deploy.demo.layout import Layout
+from deploy.demo.commands import CommandRunner
+from deploy.demo.layout import RunLayout
 from deploy.demo.networks import NetworkNode
 from deploy.demo.profile import COLLATERAL, POOL
 from deploy.demo.report import MoneyReport
-from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses, give_gas, make_account
-from deploy.demo.supervisor import LauncherError, Supervisor
+from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses, create_account, fund_gas
+from deploy.demo.supervisor import DemoError, Supervisor
 
 
-def make_funder(layout: Layout, hub: HubAddresses) -> list[str]:
+def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
     """Make the funder's account; the options of ``hub init`` for a treasury and its test tokens."""
-    funder = make_account(layout.funder_key)
-    give_gas(hub.rpc_url, funder)
+    funder = create_account(layout.funder_key)
+    fund_gas(hub.rpc_url, funder)
     return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]
 
 
-def pay_in(
-    commands: Commands, layout: Layout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
+def fund_task(
+    commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
 ) -> None:
     """Fund the task, then pay the collaterals: with these the rounds begin, and the pool is closed."""
     deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
@@ -37,40 +37,40 @@ def pay_in(
         )
 
 
-def wait_for_payout(supervisor: Supervisor, session: Client, task: int) -> MoneyReport:
+def wait_for_payout(supervisor: Supervisor, hub: Client, task: int) -> MoneyReport:
     """Wait until the hub has had the pool and the collaterals of an ended task paid out.
 
     Raises:
         LauncherError: that did not happen in time.
     """
-    nodes = list(session.nodes())
+    nodes = list(hub.nodes())
 
-    def books() -> TreasuryResponse:
-        treasury = session.task(task).treasury
+    def read_treasury() -> TreasuryResponse:
+        treasury = hub.task(task).treasury
         if treasury is None:
-            raise LauncherError(f"task {task} has no treasury")
+            raise DemoError(f"task {task} has no treasury")
         return treasury
 
     def is_paid_out() -> bool:
-        now = books()
+        now = read_treasury()
         # Each payment is rounded down, by less than a base unit.
         left = now.funded - now.refunded - sum(now.claimed.values())
         return left <= len(nodes) and not any(now.collateral.values())
 
     supervisor.wait_for(is_paid_out, "the payout", READY_TIMEOUT_S, poll_s=1.0)
-    paid = books()
+    paid = read_treasury()
     return MoneyReport(
         pool=paid.funded,
         collateral=COLLATERAL,
-        fined=_fines(session, task),
+        fined=_fines(hub, task),
         paid={node.node: paid.claimed.get(node.group, 0) for node in nodes},
         refunded=paid.refunded,
     )
 
 
-def _fines(session: Client, task: int) -> Mapping[str, int]:
+def _fines(hub: Client, task: int) -> Mapping[str, int]:
     fined: dict[str, int] = {}
-    for fault in (fault for each in session.rounds(task) for fault in each.faults):
+    for fault in (fault for each in hub.rounds(task) for fault in each.faults):
         if fault.fine is not None and not fault.fine.is_waived:
             fined[fault.node] = fined.get(fault.node, 0) + fault.fine.amount
     return fined

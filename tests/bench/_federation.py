@@ -18,7 +18,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.aggregation.spec import Space
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
-from deploy.demo.custom_data import DEMO_MODEL, SomeRows
+from deploy.demo.custom_data import DEMO_MODEL, SampledRows
 from tests.bench._consortium import Consortium, next_parent, processes
 from tests.bench._rows import Row
 from tests.support.task_specs import task_spec
@@ -139,7 +139,7 @@ def _records(
     from tier_local.data.split import split_records
     from tier_local.training.records import RecordReader
 
-    some = SomeRows.of(file, RECORDS)
+    some = SampledRows.sample(file, RECORDS)
     checked = DataChecker(spec.data, tokenizer).check({some: Layout.detect(some, {})}, lambda _done: None)
     reader = RecordReader(spec.data)
     examples = encoder.encode([reader.record(line) for line in checked.lines]).examples

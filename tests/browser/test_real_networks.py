@@ -18,12 +18,12 @@ from playwright.sync_api import Page, expect
 from contracts.digests import file_digest
 from deploy.demo.council import MEMBERS, THRESHOLD
 from deploy.demo.hospitals import approve_at_all_hospitals
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.services import orchestrator_environment
+from deploy.demo.services import hub_environment
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
-from tests.hostile.running_copy import RunningCopy, launched, read_until, wait_for_hub
+from tests.hostile.running_copy import RunningCopy, read_until, running_demo, wait_for_hub
 from tests.support.dashboard_scenario import message
 
 ROUND_MS = 900_000
@@ -39,7 +39,7 @@ class Run:
     def collegium(self, *arguments: str | Path) -> str:
         done = subprocess.run(
             [Path(sys.executable).with_name("collegium"), *arguments],
-            env=os.environ | orchestrator_environment(self.copy.layout),
+            env=os.environ | hub_environment(self.copy.layout),
             capture_output=True,
             text=True,
             check=False,
@@ -51,9 +51,9 @@ class Run:
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     folder = tmp_path_factory.mktemp("real")
-    with launched(folder, "--keep") as launcher:
+    with running_demo(folder, "--keep") as launcher:
         assert launcher.stdout is not None
-        yield Run(wait_for_hub(Layout(folder / "run"), launcher.stdout), launcher.stdout)
+        yield Run(wait_for_hub(RunLayout(folder / "run"), launcher.stdout), launcher.stdout)
 
 
 def wait_for_text(page: Page, text: str) -> None:

@@ -6,17 +6,17 @@ from functools import cache
 from unittest import mock
 
 from deploy.demo.cli import main
-from deploy.demo.run import MainJob
+from deploy.demo.run import DemoRun
 from deploy.demo.services import HubAddresses
 from tests.chain.provider import AWKWARD, running_provider
 
-_verify_command = MainJob._verify_command
+_verify_command = DemoRun._verify_command
 
 
-def _verify_by_the_hub(job: MainJob, task: int) -> list[str]:
+def _verify_by_the_hub(job: DemoRun, task: int) -> list[str]:
     """With a bucket, no folder of this machine has the artifacts."""
     token_file = str(job._layout.tokens / "auditor")
-    store = ("--artifacts", job.addresses.orchestrator_url, "--token-file", token_file)
+    store = ("--artifacts", job.addresses.hub_url, "--token-file", token_file)
     return [*_verify_command(job, task), *store]
 
 
@@ -26,5 +26,5 @@ if __name__ == "__main__":
         provider_of = cache(lambda url: stack.enter_context(running_provider(url, AWKWARD)))
         behind = property(lambda hub: provider_of(chain_url(hub)).url)
         stack.enter_context(mock.patch.object(HubAddresses, "rpc_url", behind))
-        stack.enter_context(mock.patch.object(MainJob, "_verify_command", _verify_by_the_hub))
+        stack.enter_context(mock.patch.object(DemoRun, "_verify_command", _verify_by_the_hub))
         sys.exit(main())

@@ -18,9 +18,9 @@ from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from deploy.demo import random_llama
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from tests.hostile.attack import OVER_HTTP, attack
-from tests.hostile.running_copy import launched, read_until, wait_for_hub
+from tests.hostile.running_copy import read_until, running_demo, wait_for_hub
 
 PROPOSERS = 2
 
@@ -29,7 +29,7 @@ PROPOSERS = 2
 def launch(tmp_path: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
     """Starts launchers below a temporary folder; stops what a failed test left."""
     with ExitStack() as started:
-        yield lambda *options: started.enter_context(launched(tmp_path, *options))
+        yield lambda *options: started.enter_context(running_demo(tmp_path, *options))
 
 
 def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 450.0) -> None:
@@ -85,7 +85,7 @@ def test_a_round_without_money_is_final_and_verified(
     )
     assert process.stdout is not None
     # Meanwhile others are after it: `make test-hostile` in its short form.
-    copy = wait_for_hub(Layout(tmp_path / "run"), process.stdout)
+    copy = wait_for_hub(RunLayout(tmp_path / "run"), process.stdout)
     attempts = attack(copy, OVER_HTTP, times=1)
     output = read_until(process.stdout, "everything stays up")
     assert processes_below(tmp_path / "run")
@@ -113,9 +113,9 @@ def test_a_round_without_money_is_final_and_verified(
     assert len(report["test_set"]["rounds"]) == 1
 
     assert report["money"] is None
-    assert Deployment.parse(Layout(tmp_path / "run").deployment.read_bytes()).treasury is None
+    assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None
     assert rounds[0]["faults"] == {}
-    assert {key.name for key in Layout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
+    assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("council-*.log")]
     assert len(logs) == 3
     assert sum("signed: Create a task" in log for log in logs) >= 2
@@ -125,7 +125,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert sum("proposal signed" in log for log in logs) == PROPOSERS
 
     artifact = rounds[-1]["aggregate"].removeprefix("0x")
-    stored = Layout(tmp_path / "run").artifacts / artifact[:2] / artifact
+    stored = RunLayout(tmp_path / "run").artifacts / artifact[:2] / artifact
     assert sha256_digest(stored.read_bytes()) == rounds[-1]["aggregate"]
     assert (tmp_path / "run" / "adapter" / "adapter_config.json").is_file()
     assert processes_below(tmp_path / "run") == []

@@ -11,11 +11,11 @@ import pytest
 from rich.console import Console
 
 from collegium.system.processes import ProcessTree
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, Inner
+from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, InnerMode
 from deploy.demo.report import RunReport
-from deploy.demo.run import MainJob, Options
+from deploy.demo.run import DemoOptions, DemoRun
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
 
@@ -42,19 +42,19 @@ def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | 
         attesting_s=PHASE_S,
         notice_s=MIN_PHASE_S,
     )
-    options = Options(
+    options = DemoOptions(
         seed=1,
-        inner=Inner.SIMULATOR,
+        inner=InnerMode.SIMULATOR,
         baselines=False,
         model_cache=folder / "models",
         money=money,
         inner_commands={name: command for name, command in unruly.items() if command},
     )
-    layout = Layout(folder / "run")
+    layout = RunLayout(folder / "run")
     layout.make()
     with ProcessTree.create(grace_seconds=5) as tree:
         tree.mark_children()
-        job = MainJob(profile, layout, options, Console())
+        job = DemoRun(profile, layout, options, Console())
         try:
             report = job.run()
         finally:

@@ -14,7 +14,7 @@ import httpx
 import psutil
 
 from contracts.protocol.deployment import Deployment
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
@@ -44,7 +44,7 @@ class Toll:
 class RunningCopy:
     """A run of the launcher that goes on meanwhile."""
 
-    layout: Layout
+    layout: RunLayout
     hub_url: str
     said: str
     """What the launcher had printed by then."""
@@ -115,7 +115,7 @@ class RunningCopy:
 
 
 @contextmanager
-def launched(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
+def running_demo(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
     """The launcher with its tiny task, in ``folder / "run"``; it is stopped at the end."""
     command = [sys.executable, "-m", "deploy.demo", "--profile", "tiny", *options]
     command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
@@ -136,7 +136,7 @@ def read_until(output: Iterable[bytes], words: str) -> str:
     raise AssertionError(f"the launcher ended: {said}")
 
 
-def wait_for_hub(layout: Layout, output: Iterable[bytes]) -> RunningCopy:
+def wait_for_hub(layout: RunLayout, output: Iterable[bytes]) -> RunningCopy:
     """The copy, once its hub has let all networks in and the launcher says where the dashboard is."""
     said = read_until(output, " later: ")
     return RunningCopy(layout, said.split(" later: ")[1].split()[0], said)

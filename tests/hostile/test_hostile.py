@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from tests.hostile.attack import EVERYBODY, attack
-from tests.hostile.running_copy import launched, wait_for_hub
+from tests.hostile.running_copy import running_demo, wait_for_hub
 
 TIMES = 3
 MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
@@ -23,7 +23,7 @@ MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 
 @pytest.fixture
 def launcher(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
-    with launched(tmp_path, "--inner", "deployed") as process:
+    with running_demo(tmp_path, "--inner", "deployed") as process:
         yield process
 
 
@@ -32,7 +32,7 @@ def test_a_round_ends_well_under_attack(
     tmp_path: Path, launcher: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert launcher.stdout is not None
-    copy = wait_for_hub(Layout(tmp_path / "run"), launcher.stdout)
+    copy = wait_for_hub(RunLayout(tmp_path / "run"), launcher.stdout)
     before = copy.toll()
     tally = attack(copy, EVERYBODY, TIMES)
     cost = copy.toll() - before

@@ -24,11 +24,11 @@ from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.settlement import ROUND_POINTS
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.hosts import Host, Hosts
-from deploy.demo.layout import Layout
-from deploy.demo.profile import NETWORK_NAMES, TINY, Inner
+from deploy.demo.layout import RunLayout
+from deploy.demo.profile import NETWORK_NAMES, TINY, InnerMode
 from deploy.demo.report import RunReport
-from deploy.demo.run import MainJob, Options
-from deploy.demo.services import BIN, common_environment, orchestrator_environment
+from deploy.demo.run import DemoOptions, DemoRun
+from deploy.demo.services import BIN, common_environment, hub_environment
 from tests.support import network_hosts
 from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts
@@ -50,8 +50,8 @@ class Run:
     """A run of the launcher that goes on meanwhile."""
 
     hosts: NetworkHosts
-    job: MainJob
-    layout: Layout
+    job: DemoRun
+    layout: RunLayout
     ended: "Future[RunReport]"
 
     def until(self, condition: Callable[[], object], what: str) -> None:
@@ -69,7 +69,7 @@ class Run:
         token = self.layout.tokens / "admin"
         if not token.exists():
             return {}
-        hub = Client(self.job.addresses.orchestrator_url, token.read_text().strip())
+        hub = Client(self.job.addresses.hub_url, token.read_text().strip())
         with self.hosts[HUB].entered(), hub, suppress(HubError):
             return hub.get("/v1/tasks/1/rounds/1")
         return {}
@@ -113,7 +113,7 @@ class Run:
         with self.hosts[HUB].entered():
             done = subprocess.run(
                 [BIN / "collegium", *arguments, "--json"],
-                env=common_environment() | orchestrator_environment(self.layout),
+                env=common_environment() | hub_environment(self.layout),
                 capture_output=True,
                 timeout=STEP_S,
                 check=False,
@@ -136,7 +136,7 @@ class Run:
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     """Everything is started, each party on its host; nothing of it is left."""
-    layout = Layout(tmp_path / "run")
+    layout = RunLayout(tmp_path / "run")
     layout.make()
     hospitals = {
         (name, hospital): host_of(name, hospital) for name in NETWORK_NAMES for hospital in HOSPITALS
@@ -154,13 +154,13 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             networks={name: _host(hosts[name]) for name in NETWORK_NAMES},
             hospitals={names: _host(hosts[name]) for names, name in hospitals.items()},
         )
-        options = Options(
+        options = DemoOptions(
             seed=1,
-            inner=Inner.DEPLOYED,
+            inner=InnerMode.DEPLOYED,
             baselines=False,
             model_cache=tmp_path / "models",
         )
-        job = MainJob(TINY, layout, options, Console(file=log), places)
+        job = DemoRun(TINY, layout, options, Console(file=log), places)
         try:
             ended = executor.submit(_on, hosts[HUB], job.run)
             yield Run(hosts, job, layout, ended)

@@ -8,9 +8,9 @@ import pytest
 from rich.console import Console
 
 from deploy.demo import custom_data, evaluation, random_llama
-from deploy.demo.commands import Commands
-from deploy.demo.layout import Layout
-from deploy.demo.report import show_answers
+from deploy.demo.commands import CommandRunner
+from deploy.demo.layout import RunLayout
+from deploy.demo.report import print_samples
 from deploy.demo.services import common_environment
 from tier_local.errors import InvalidInputError
 from tier_local.runners.commands import init_adapter
@@ -26,7 +26,7 @@ def write_questions(file: Path, records: int) -> None:
     file.write_text(json.dumps(rows))
 
 
-def prepare(layout: Layout, file: Path) -> str:
+def prepare(layout: RunLayout, file: Path) -> str:
     random_llama.write(layout.folder / "model")
     return custom_data.prepare(
         file,
@@ -40,7 +40,7 @@ def prepare(layout: Layout, file: Path) -> str:
 
 
 def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
-    layout = Layout(tmp_path / "run")
+    layout = RunLayout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 150)
     dealt = prepare(layout, tmp_path / "questions.json")
@@ -51,18 +51,20 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     assert len(files) == 17
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
-    tested = evaluation.TestSet(Commands(layout.logs, common_environment()), layout, layout.folder / "models")
-    measured = tested.measure("first", layout.initial_adapter, answers=2).result()
+    tested = evaluation.Evaluator(
+        CommandRunner(layout.logs, common_environment()), layout, layout.folder / "models"
+    )
+    measured = tested.evaluate("first", layout.initial_adapter, samples=2).result()
     tested.close()
     assert (measured.metric, measured.accuracy) == ("loss_nats", None)
     said = StringIO()
-    show_answers(measured.answers, Console(file=said, width=200))
+    print_samples(measured.samples, Console(file=said, width=200))
     assert "it is" in said.getvalue()
     assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
 
 
 def test_a_file_that_is_too_small_for_eight_hospitals_is_refused(tmp_path: Path) -> None:
-    layout = Layout(tmp_path / "run")
+    layout = RunLayout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 30)
     with pytest.raises(InvalidInputError, match="30 usable records"):

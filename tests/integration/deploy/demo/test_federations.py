@@ -13,9 +13,9 @@ from deploy.demo import toy_data
 from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, write_policies
 from deploy.demo.hosts import Hosts
-from deploy.demo.layout import Layout
+from deploy.demo.layout import RunLayout
 from deploy.demo.services import common_environment
-from deploy.demo.supervisor import DaemonDied, Supervisor
+from deploy.demo.supervisor import DaemonExitedError, Supervisor
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
 from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND
@@ -27,8 +27,8 @@ NETWORK = "east"
 
 
 @pytest.fixture
-def layout(tmp_path: Path) -> Layout:
-    layout = Layout(tmp_path / "run")
+def layout(tmp_path: Path) -> RunLayout:
+    layout = RunLayout(tmp_path / "run")
     layout.make()
     toy_data.build(1, layout.data, [NETWORK], len(HOSPITALS))
     write_policies(layout, NETWORK, ZERO_DIGEST)
@@ -36,7 +36,7 @@ def layout(tmp_path: Path) -> Layout:
 
 
 @pytest.fixture
-def supervisor(layout: Layout) -> Iterator[Supervisor]:
+def supervisor(layout: RunLayout) -> Iterator[Supervisor]:
     supervisor = Supervisor(layout.logs, common_environment())
     yield supervisor
     supervisor.stop()
@@ -55,7 +55,7 @@ def processes_of(kit: Path) -> list[psutil.Process]:
 
 
 def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
-    layout: Layout, supervisor: Supervisor
+    layout: RunLayout, supervisor: Supervisor
 ) -> None:
     provision_locally(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
@@ -81,7 +81,9 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
         60,
     )
     os.kill(started, signal.SIGKILL)
-    with pytest.raises(DaemonDied, match=rf"east-{HOSPITALS[-1]} ended with exit code -9; (.|\n)*again"):
+    with pytest.raises(
+        DaemonExitedError, match=rf"east-{HOSPITALS[-1]} ended with exit code -9; (.|\n)*again"
+    ):
         supervisor.wait_for(lambda: False, "the hospital's end", 60)
 
     supervisor.stop()

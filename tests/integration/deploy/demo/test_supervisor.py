@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from deploy.demo.commands import Commands
+from deploy.demo.commands import CommandRunner
 from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.supervisor import DaemonDied, LauncherError, Supervisor
+from deploy.demo.supervisor import DaemonExitedError, DemoError, Supervisor
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 STUBBORN = [
@@ -52,29 +52,29 @@ def test_a_daemon_that_ignores_sigterm_is_killed(
 
 
 def test_a_dead_daemon_is_named_with_the_end_of_its_log(supervisor: Supervisor) -> None:
-    with pytest.raises(DaemonDied, match=r"database ended with exit code 3; (.|\n)*the disk is full"):
+    with pytest.raises(DaemonExitedError, match=r"database ended with exit code 3; (.|\n)*the disk is full"):
         supervisor.start("database", FAILING, ready=lambda: False, timeout_s=10)
 
 
 def test_waiting_has_a_deadline(tmp_path: Path, supervisor: Supervisor) -> None:
-    with pytest.raises(LauncherError, match="in vain for sleeper to be ready"):
+    with pytest.raises(DemoError, match="in vain for sleeper to be ready"):
         supervisor.start("sleeper", SLEEPER, ready=lambda: False, timeout_s=0.3)
 
 
 def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
-    commands = Commands(tmp_path, {})
-    with pytest.raises(LauncherError, match=r"exit code 3; (.|\n)*the disk is full"):
+    commands = CommandRunner(tmp_path, {})
+    with pytest.raises(DemoError, match=r"exit code 3; (.|\n)*the disk is full"):
         commands.run("migrate", FAILING, timeout_s=10)
 
 
 def test_a_command_that_takes_too_long_is_ended(tmp_path: Path) -> None:
-    commands = Commands(tmp_path, {})
-    with pytest.raises(LauncherError, match="took more than"):
+    commands = CommandRunner(tmp_path, {})
+    with pytest.raises(DemoError, match="took more than"):
         commands.run("sleeper", SLEEPER, timeout_s=0.5)
 
 
 def test_a_command_gets_its_environment_and_gives_its_output(tmp_path: Path) -> None:
-    commands = Commands(tmp_path, {"COLOUR": "red", "SIZE": "1"})
+    commands = CommandRunner(tmp_path, {"COLOUR": "red", "SIZE": "1"})
     code = "import json, os; print(json.dumps([os.environ['COLOUR'], os.environ['SIZE']]))"
     answer = commands.run_json(
         "printer", [sys.executable, "-c", code], timeout_s=10, environment={"COLOUR": "blue"}
@@ -93,7 +93,7 @@ def test_daemons_and_commands_run_where_their_host_says(tmp_path: Path, supervis
         timeout_s=10,
         host=elsewhere,
     )
-    said = Commands(tmp_path, {"PATH": "/usr/bin"}).run(
+    said = CommandRunner(tmp_path, {"PATH": "/usr/bin"}).run(
         "printer", ["sh", "-c", "echo $PLACE"], timeout_s=10, host=elsewhere
     )
     assert said == "elsewhere\n"

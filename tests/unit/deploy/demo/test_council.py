@@ -4,9 +4,9 @@ from pathlib import Path
 
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, GovernanceAction, Pause
-from deploy.demo.council import agreed
-from deploy.demo.council_member import is_agreed
-from deploy.demo.layout import Layout
+from deploy.demo.council import council_approval
+from deploy.demo.council_member import is_approved
+from deploy.demo.layout import RunLayout
 
 CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
 DEPLOYMENT = Deployment.model_validate(
@@ -16,10 +16,10 @@ DEPLOYMENT = Deployment.model_validate(
 
 
 def test_only_the_agreed_action_is_signed_and_only_meanwhile(tmp_path: Path) -> None:
-    layout = Layout(tmp_path)
+    layout = RunLayout(tmp_path)
     action = GovernanceAction.draft(Pause(task=1), DEPLOYMENT, expiry_unix_s=1)
-    with agreed(layout, Pause(task=1)):
-        assert is_agreed(action, DEPLOYMENT, layout.minutes)
+    with council_approval(layout, Pause(task=1)):
+        assert is_approved(action, DEPLOYMENT, layout.approved_actions)
         for change in ({"call": Pause(task=2)}, {"call": Cancel(task=1)}, {"chain_id": 2}):
-            assert not is_agreed(action.model_copy(update=change), DEPLOYMENT, layout.minutes)
-    assert not is_agreed(action, DEPLOYMENT, layout.minutes)
+            assert not is_approved(action.model_copy(update=change), DEPLOYMENT, layout.approved_actions)
+    assert not is_approved(action, DEPLOYMENT, layout.approved_actions)

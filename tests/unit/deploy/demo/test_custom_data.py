@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from deploy.demo.custom_data import SomeRows
-from deploy.demo.partitioning import Sizes, deal
+from deploy.demo.custom_data import SampledRows
+from deploy.demo.partitioning import Workload, partition
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
 
 PARAMETERS = 135_000_000
@@ -16,8 +16,8 @@ PARAMETERS = 135_000_000
 @pytest.mark.parametrize("records", [100, 4000])
 @pytest.mark.parametrize("strata", [1, 2, 18])
 def test_every_record_is_in_one_file_and_every_file_has_some(records: int, strata: int) -> None:
-    sizes = Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=1)
-    dealt = deal(np.arange(records) % strata, sizes, seed=1)
+    sizes = Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
+    dealt = partition(np.arange(records) % strata, sizes, seed=1)
     assert sorted(np.concatenate(list(dealt.values())).tolist()) == list(range(records))
     assert len(dealt) == 1 + 2 * len(NETWORK_NAMES) * HOSPITALS_PER_NETWORK
     assert min(map(len, dealt.values())) >= 1
@@ -25,7 +25,7 @@ def test_every_record_is_in_one_file_and_every_file_has_some(records: int, strat
 
 def test_networks_differ_as_strata_do_and_the_test_file_has_all() -> None:
     strata = np.arange(2000) % 4
-    dealt = deal(strata, Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=1), seed=1)
+    dealt = partition(strata, Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1), seed=1)
     favourites = []
     for network in NETWORK_NAMES:
         shares = np.bincount(strata[dealt[f"{network}/hospital-1/train.jsonl"]], minlength=4)
@@ -38,20 +38,23 @@ def test_networks_differ_as_strata_do_and_the_test_file_has_all() -> None:
 
 
 def test_large_models_and_long_records_get_less_to_do() -> None:
-    small = Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=1)
-    large = Sizes.fitting(10 * PARAMETERS, record_tokens=300, rows_measured=1)
+    small = Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
+    large = Workload.for_laptop(10 * PARAMETERS, record_tokens=300, passes_per_record=1)
     assert small.steps * small.batch_size > 20 * large.steps * large.batch_size
     assert min(large.steps, large.batch_size, large.heldout_records, large.test_records) >= 1
-    assert Sizes.fitting(PARAMETERS, record_tokens=30, rows_measured=10).test_records < small.test_records
+    assert (
+        Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=10).test_records
+        < small.test_records
+    )
 
 
 def test_some_rows_are_from_all_over_the_file_and_always_the_same(tmp_path: Path) -> None:
     file = tmp_path / "records.jsonl"
     file.write_text("\n".join(json.dumps({"text": str(number)}) for number in range(1000)))
-    some = SomeRows.of(file, 100)
+    some = SampledRows.sample(file, 100)
     places = [row.number for row in some.rows()]
     assert len(places) == 100
     assert places == sorted(set(places))
     assert places[0] < 100 < 900 < places[-1]
-    assert list(SomeRows.of(file, 100).rows()) == list(some.rows())
-    assert len(list(SomeRows.of(file, 5000).rows())) == 1000
+    assert list(SampledRows.sample(file, 100).rows()) == list(some.rows())
+    assert len(list(SampledRows.sample(file, 5000).rows())) == 1000

@@ -8,9 +8,9 @@ from rich.console import Console
 
 from deploy.demo import run
 from deploy.demo.cli import _own
-from deploy.demo.profile import PROFILES, Inner
-from deploy.demo.run import MainJob, Options
-from deploy.demo.supervisor import LauncherError
+from deploy.demo.profile import PROFILES, InnerMode
+from deploy.demo.run import DemoOptions, DemoRun
+from deploy.demo.supervisor import DemoError
 
 
 def test_a_runs_folder_is_replaced(tmp_path: Path) -> None:
@@ -31,7 +31,7 @@ def test_somebody_elses_folder_is_left_alone(tmp_path: Path, name: str) -> None:
     precious = tmp_path / "run" / name
     precious.parent.mkdir(parents=True, exist_ok=True)
     precious.write_text("precious")
-    with pytest.raises(LauncherError, match="not made by this launcher"), _own(tmp_path / "run"):
+    with pytest.raises(DemoError, match="not made by this launcher"), _own(tmp_path / "run"):
         pass
     assert precious.read_text() == "precious"
 
@@ -51,9 +51,9 @@ echo "a warning" >&2
     collegium.chmod(0o700)
     monkeypatch.setattr(run, "BIN", tmp_path)
     said = StringIO()
-    options = Options(seed=1, inner=Inner.SIMULATOR, baselines=False, model_cache=tmp_path)
+    options = DemoOptions(seed=1, inner=InnerMode.SIMULATOR, baselines=False, model_cache=tmp_path)
     with _own(tmp_path / "run") as layout:
-        job = MainJob(PROFILES["tiny"], layout, options, Console(file=said))
+        job = DemoRun(PROFILES["tiny"], layout, options, Console(file=said))
         job.say_where_the_dashboard_is()
         logged = "".join(file.read_text() for file in layout.logs.iterdir())
     assert "ticket=secret" in said.getvalue()

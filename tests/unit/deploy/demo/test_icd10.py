@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from deploy.demo.icd10 import LETTERS, SPECIALTIES, Sizes, build
+from deploy.demo.icd10 import LETTERS, SPECIALTIES, SplitSizes, build
 
 NAMES = ("one", "two", "three", "four")
-SIZES = Sizes(train_records=40, heldout_records=20, test_records=54)
+SIZES = SplitSizes(train_records=40, heldout_records=20, test_records=54)
 
 
 def records(file: Path) -> list[tuple[str, str]]:
@@ -65,4 +65,4 @@ def test_a_network_without_a_specialty_and_too_many_records_are_refused(tmp_path
     with pytest.raises(ValueError, match="4 specialties, not 3"):
         build(1, tmp_path, NAMES[:3], 2, SIZES)
     with pytest.raises(ValueError, match="not enough short descriptions"):
-        build(1, tmp_path, NAMES, 2, Sizes(train_records=4000))
+        build(1, tmp_path, NAMES, 2, SplitSizes(train_records=4000))

@@ -9,9 +9,9 @@ from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST
 from deploy.demo.hospitals import approve_at_all_hospitals, policy_file, write_policies
 from deploy.demo.hosts import Host, Hosts
-from deploy.demo.layout import Layout
-from deploy.demo.networks import NetworkNode, approve_task, new_nodes
-from deploy.demo.profile import Inner
+from deploy.demo.layout import RunLayout
+from deploy.demo.networks import NetworkNode, approve_task, build_node_options
+from deploy.demo.profile import InnerMode
 from deploy.demo.services import HubAddresses
 from tier_local.network import Network
 from tier_local.policy.schema import WorkRequest, find_refusals, read_policy
@@ -31,7 +31,7 @@ class CommandsDouble:
 
 
 def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
-    commands, layout = CommandsDouble(), Layout(tmp_path)
+    commands, layout = CommandsDouble(), RunLayout(tmp_path)
     nodes = [NetworkNode(name, "0x", 1) for name in ("one", "two")]
     hosts = Hosts(networks={"two": Host("192.0.2.2", ("on", "two"))})
     approve_task(commands, layout, hosts, nodes, 1)  # type: ignore[arg-type]
@@ -41,7 +41,7 @@ def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
     assert not any("--token-file" in ran for ran in commands.ran), "no token of the consortium's"
 
 
-def make_network(layout: Layout, inner: Inner) -> Network:
+def make_network(layout: RunLayout, inner: InnerMode) -> Network:
     """The network ``one`` as the launcher makes it, under a umask that lets the group write."""
     old_mask = os.umask(0o002)
     try:
@@ -49,7 +49,7 @@ def make_network(layout: Layout, inner: Inner) -> Network:
     finally:
         os.umask(old_mask)
     models = layout.folder / "models"
-    new = new_nodes(
+    new = build_node_options(
         layout, HubAddresses.free(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
     )
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
@@ -59,7 +59,7 @@ def make_network(layout: Layout, inner: Inner) -> Network:
 
 
 def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) -> None:
-    network = make_network(Layout(tmp_path), Inner.SIMULATOR)
+    network = make_network(RunLayout(tmp_path), InnerMode.SIMULATOR)
     assert network.environment == "simulator"
     assert len(network.sites) > 1
     for site in network.sites:
@@ -76,8 +76,8 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
 
 
 def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:
-    layout, second = Layout(tmp_path), "0x" + "ee" * 32
-    network = make_network(layout, Inner.DEPLOYED)
+    layout, second = RunLayout(tmp_path), "0x" + "ee" * 32
+    network = make_network(layout, InnerMode.DEPLOYED)
     assert approve_at_all_hospitals(layout, second) == len(network.sites)
     for site in network.sites:
         policy = read_policy(policy_file(layout, "one", site.name))
@@ -85,8 +85,8 @@ def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_p
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:
-    layout = Layout(tmp_path)
-    network = make_network(layout, Inner.DEPLOYED)
+    layout = RunLayout(tmp_path)
+    network = make_network(layout, InnerMode.DEPLOYED)
     assert network.environment == "production"
     for site in network.sites:
         assert (site.data_folder, site.policy_file, site.state_folder) == (None, None, None)

@@ -5,20 +5,20 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from deploy.demo.evaluation import Measured
-from deploy.demo.profile import Inner
-from deploy.demo.report import RunReport, report_of_test_set, show
+from deploy.demo.evaluation import Evaluation
+from deploy.demo.profile import InnerMode
+from deploy.demo.report import RunReport, build_test_set_report, print_report
 from tier_local.evaluation.intervals import Interval
 
 
-def measured(loss_nats: float, accuracy: float | None) -> Measured:
-    return Measured(
+def measured(loss_nats: float, accuracy: float | None) -> Evaluation:
+    return Evaluation(
         records=40,
         loss_nats=Interval(value=loss_nats, low=loss_nats - 0.1, high=loss_nats + 0.1),
         accuracy=None
         if accuracy is None
         else Interval(value=accuracy, low=accuracy - 0.1, high=accuracy + 0.1),
-        answers=(),
+        samples=(),
     )
 
 
@@ -41,9 +41,9 @@ def test_the_figures_of_the_test_file_are_shown(
     report = RunReport(
         profile="tiny",
         seed=1,
-        inner=Inner.SIMULATOR,
+        inner=InnerMode.SIMULATOR,
         poisoned_network=None,
-        test_set=report_of_test_set(base, {2: after}, None),
+        test_set=build_test_set_report(base, {2: after}, None),
         rounds=(),
         points={},
         money=None,
@@ -56,7 +56,7 @@ def test_the_figures_of_the_test_file_are_shown(
         seconds_total=1,
     )
     said = StringIO()
-    show(report, Console(file=said, width=200))
+    print_report(report, Console(file=said, width=200))
     assert title in said.getvalue()
     assert all(figure in said.getvalue() for figure in figures)
     assert "alone" not in report.to_json()["test_set"]  # type: ignore[operator]
