@@ -1,1 +1,1 @@
-"""The whole of Collegium on one machine, on real parts: `make demo` and the end-to-end test."""
+"""`collegium demo`: a whole consortium on one machine, with real components. Start reading at `run.py`."""

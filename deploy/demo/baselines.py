@@ -1,4 +1,4 @@
-"""What each network reaches alone, with as many inner rounds as it trained in the federation."""
+"""Baselines: each network trains alone, for as many inner rounds as it trained in the federation."""
 
 import os
 import sys
@@ -11,19 +11,29 @@ from deploy.demo.evaluation import Evaluation, Evaluator
 from deploy.demo.layout import RunLayout
 
 INNER_ROUND_TIMEOUT_S = 1_200.0
-NETWORKS_SIDE_BY_SIDE = 2
+PARALLEL_NETWORKS = 2
 
 
 def train_baselines(
     commands: CommandRunner, layout: RunLayout, evaluator: Evaluator, inner_rounds: Mapping[str, int]
 ) -> dict[str, Evaluation]:
-    """Network → what it reached on the test records after that many inner rounds, from the first parent."""
-    with ThreadPoolExecutor(NETWORKS_SIDE_BY_SIDE) as executor:
+    """Train each network alone from the initial adapter, and evaluate it on the test set.
+
+    Args:
+        commands: Runs the training jobs.
+        layout: The run's paths.
+        evaluator: Evaluates the resulting adapters.
+        inner_rounds: The number of inner rounds to train, by network name.
+
+    Returns:
+        The evaluation of each network's adapter, by network name.
+    """
+    with ThreadPoolExecutor(PARALLEL_NETWORKS) as executor:
         adapters = executor.map(
             lambda entry: _train(commands, layout, entry[0], entry[1]), inner_rounds.items()
         )
         evaluations = {
-            name: evaluator.evaluate(f"alone-{name}", adapter)
+            name: evaluator.evaluate(f"baseline-{name}", adapter)
             for name, adapter in zip(inner_rounds, adapters, strict=True)
         }
     return {name: future.result() for name, future in evaluations.items()}
@@ -34,7 +44,7 @@ def _train(commands: CommandRunner, layout: RunLayout, name: str, inner_rounds: 
     for number in range(1, inner_rounds + 1):
         out = layout.baselines / name / f"round-{number}"
         commands.run(
-            f"alone-{name}",
+            f"baseline-{name}",
             [
                 *(sys.executable, "-P", "-m", "tier_local", "train", "--exit-with-parent", str(os.getpid())),
                 *("--spec", layout.spec, "--network", layout.node_settings(name)),

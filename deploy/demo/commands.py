@@ -1,4 +1,4 @@
-"""Runs one of the project's own commands to its end, with a deadline and its output in a log."""
+"""Running short-lived commands with a timeout and a log file."""
 
 import json
 import subprocess
@@ -7,11 +7,16 @@ from pathlib import Path
 from typing import Any
 
 from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.supervisor import DemoError, tail
+from deploy.demo.supervisor import DemoError, DemoTimeoutError, tail
 
 
 class CommandRunner:
-    """Commands of one run: each has a log named after it."""
+    """Runs commands to completion and logs their output.
+
+    Args:
+        log_folder: Receives one log file per command name.
+        environment: The base environment of every command.
+    """
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         self._log_folder = log_folder
@@ -27,10 +32,18 @@ class CommandRunner:
         host: Host = THIS_MACHINE,
         secret_output: bool = False,
     ) -> str:
-        """Run to the end; give its standard output, which is not logged when it is secret.
+        """Run a command and return its stdout.
+
+        Args:
+            name: Names the log file, and the command in error messages.
+            command: The command line.
+            timeout_s: The command is killed after this time.
+            environment: Variables to add to the base environment.
+            host: Where to run it.
+            secret_output: Whether to keep stdout out of the log.
 
         Raises:
-            LauncherError: it failed or took too long; the message shows the end of its log.
+            DemoError: The command timed out, or failed; the message then includes the end of its log.
         """
         log_file = self._log_folder / f"{name}.log"
         with log_file.open("ab") as log:
@@ -45,12 +58,12 @@ class CommandRunner:
                     check=False,
                 )
             except subprocess.TimeoutExpired as error:
-                raise DemoError(f"{name} took more than {timeout_s:.0f} s") from error
+                raise DemoTimeoutError(f"{name} timed out after {timeout_s:.0f} s; see {log_file}") from error
             if not secret_output:
                 log.write(result.stdout)
         if result.returncode != 0:
             raise DemoError(
-                f"{name} ended with exit code {result.returncode}; the end of {log_file}:\n{tail(log_file)}"
+                f"{name} failed with exit code {result.returncode}; last lines of {log_file}:\n{tail(log_file)}"
             )
         return result.stdout.decode()
 
@@ -64,7 +77,7 @@ class CommandRunner:
         host: Host = THIS_MACHINE,
         secret_output: bool = False,
     ) -> Any:
-        """As ``run``, for a command that prints one JSON value."""
+        """Run a command like ``run``, with the same arguments, and parse its stdout as JSON."""
         said = self.run(
             name,
             command,

@@ -1,4 +1,4 @@
-"""The council of a local run: three members, of whom two must sign. No process of the hub has their keys."""
+"""The demo's council: three members, of whom two must sign. No hub process holds their keys."""
 
 import sys
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ THRESHOLD = 2
 
 
 def create_council(layout: RunLayout) -> list[str]:
-    """Make the members' keys, and the file by which a validator pins them; their addresses."""
+    """Create the members' keys and the signers file for ``collegium verify``; return their addresses."""
     members = [create_account(layout.council_key(member)) for member in MEMBERS]
     layout.pinned_council.write_text(f"council {THRESHOLD} {' '.join(members)}\n")
     write_json(layout.approved_actions, [])
@@ -22,7 +22,13 @@ def create_council(layout: RunLayout) -> list[str]:
 
 
 def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
-    """Start a process for each member."""
+    """Start one signing process for each council member.
+
+    Args:
+        supervisor: Runs the processes.
+        layout: The run's paths.
+        hub: Where the members reach the hub.
+    """
     for member in MEMBERS:
         supervisor.launch(
             f"council-{member}",
@@ -30,14 +36,14 @@ def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) 
                 *(sys.executable, "-P", "-m", "deploy.demo.council_member"),
                 *("--url", hub.hub_url, "--token-file", layout.tokens / "auditor"),
                 *("--key-file", layout.council_key(member), "--deployment", layout.deployment),
-                *("--minutes", layout.approved_actions),
+                *("--approved-actions", layout.approved_actions),
             ],
         )
 
 
 @contextmanager
 def council_approval(layout: RunLayout, *calls: GovernanceCall) -> Iterator[None]:
-    """Meanwhile the members sign orders of these actions."""
+    """Make the council members sign governance actions with these calls while the block runs."""
     write_json(layout.approved_actions, [call.model_dump(mode="json") for call in calls])
     try:
         yield

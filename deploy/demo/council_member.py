@@ -1,7 +1,7 @@
-"""One member of a local run's council, as a process with a key of its own.
+"""A simulated council member: a process with its own key.
 
-It does what a person does with ``collegium council fetch``, ``sign`` and ``submit``. Where the person
-remembers what the council agreed on, it reads the minutes. What else the hub asks for, it does not sign.
+It automates ``collegium council fetch``, ``sign`` and ``submit``. It signs only the calls listed in the file
+of approved actions, which the demo writes, and ignores any other action that the hub presents.
 """
 
 import argparse
@@ -27,7 +27,13 @@ _log = logging.getLogger(__name__)
 
 
 def is_approved(action: GovernanceAction, deployment: Deployment, approved_actions: Path) -> bool:
-    """Whether the order is for this deployment, and its action stands in the minutes (a JSON list)."""
+    """Return whether the member should sign a governance action.
+
+    Args:
+        action: The action that the hub presents.
+        deployment: The contracts that the action must be meant for.
+        approved_actions: A JSON file that lists the calls to sign.
+    """
     try:
         action.require_for(deployment)
     except InvalidGovernanceActionError:
@@ -36,10 +42,10 @@ def is_approved(action: GovernanceAction, deployment: Deployment, approved_actio
 
 
 def main() -> None:
-    """Sign the orders that were agreed on, until the process is ended."""
+    """Poll the hub and sign approved actions until the process is stopped."""
     parser = argparse.ArgumentParser(prog="python -m deploy.demo.council_member")
     parser.add_argument("--url", required=True)
-    for option in ("--token-file", "--key-file", "--deployment", "--minutes"):
+    for option in ("--token-file", "--key-file", "--deployment", "--approved-actions"):
         parser.add_argument(option, type=Path, required=True)
     arguments = parser.parse_args()
     logging.basicConfig(format="%(message)s")

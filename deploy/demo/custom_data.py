@@ -1,8 +1,8 @@
-"""The demo on people's own records: from one file to a draft of a task and the files of eight hospitals.
+"""``collegium demo --data``: turn the user's file into a task draft and the data of eight hospitals.
 
-``python -m deploy.demo.custom_data`` is a process of its own, because the launcher has no need of transformers.
+The demo runs this module as a subprocess, so that it need not import transformers itself.
 
-Shapes: R records of a file.
+Shapes: R is the number of records in one output file.
 """
 
 import argparse
@@ -45,29 +45,29 @@ DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_mo
 _DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
 
 _MAX_ROWS = 4000
-"""More than eight hospitals learn from in three rounds."""
+"""More rows than eight hospitals can train on in three rounds."""
 _MAX_EPOCHS = 2
-"""In a round, without a warning."""
+"""More epochs than this in one round trigger a warning about overfitting."""
 _CHAT_TOKENS = 256
 _MIN_BLOCKS = 8
 
 
 @dataclass(frozen=True)
 class SampledRows(RowFile):
-    """A file of which only some rows are looked at, from all over it."""
+    """A ``RowFile`` restricted to a uniform random sample of its rows."""
 
     sampled: tuple[Row, ...] = field(default=(), compare=False)
 
     @classmethod
     def sample(cls, path: Path, max_rows: int = _MAX_ROWS) -> "SampledRows":
-        """At most so many rows of the file at ``path``, the same ones each time.
+        """Sample at most ``max_rows`` rows of a file, with a fixed seed.
 
         Raises:
-            InvalidInputError: it cannot be read, or holds no rows.
+            InvalidInputError: The file is unreadable or empty.
         """
         file, rng = RowFile.detect(path), random.Random(1)
         sampled: list[Row] = []
-        # Algorithm R (Vitter 1985): each row is kept with the same chance, however many come.
+        # Reservoir sampling (Algorithm R, Vitter 1985).
         for number, row in enumerate(file.rows()):
             position = number if number < max_rows else rng.randrange(number + 1)
             if position < max_rows:
@@ -75,17 +75,29 @@ class SampledRows(RowFile):
         return cls(**vars(file), sampled=tuple(sorted(sampled, key=lambda row: row.number)))
 
     def rows(self) -> Iterator[Row]:
-        """Those that are kept."""
+        """Yield the sampled rows in file order."""
         yield from self.sampled
 
 
 def prepare(
     path: Path, columns: Sequence[str], model: str, model_cache: Path, seed: int, draft: Path, data: Path
 ) -> str:
-    """Write the draft, and all records below the folder ``data``; what was done, in a sentence.
+    """Draft a task for a data file, and partition its records among the hospitals and a test set.
+
+    Args:
+        path: The user's JSON, CSV or Parquet file.
+        columns: Column mappings of the form ``ROLE=NAME``.
+        model: The base model: a folder, ``package:NAME`` or ``hub:NAME``.
+        model_cache: The folder to add the base model to.
+        seed: Seeds the partitioning.
+        draft: Where to write the task draft.
+        data: The folder that receives the records.
+
+    Returns:
+        A summary for the user.
 
     Raises:
-        InvalidInputError: the file or the model cannot be used; the message says why.
+        InvalidInputError: The file or the model cannot be used.
     """
     file = SampledRows.sample(path)
     layouts: Mapping[RowFile, Layout] = {file: Layout.detect(file, parse_column_options(columns))}
@@ -96,15 +108,15 @@ def prepare(
     document["data"]["min_stratum_records"] = 1
     data_spec, checked = _check_records(document["data"], tokenizer, layouts)
     document["data"]["max_tokens"] = data_spec.max_tokens
-    # Of near copies one is taken, so that nothing is tested that was learnt.
+    # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
     groups = (
         group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
     )
     unique = np.unique(groups, return_index=True)[1]
     if len(unique) < MIN_RECORDS:
         raise InvalidInputError(
-            f"{path} has {len(unique)} usable records that are not nearly the same, and eight hospitals need "
-            f"{MIN_RECORDS}; collegium local data check says what is wrong with the others"
+            f"{path} has {len(unique)} usable records after deduplication, but the demo needs "
+            f"{MIN_RECORDS}; run `collegium local data check` to see why records were dropped"
         )
     label_token_ids = Encoder(tokenizer, data_spec).label_token_ids
     workload = Workload.for_laptop(
@@ -121,12 +133,12 @@ def prepare(
     fewest = min(len(indices_R) for name, indices_R in files.items() if name.endswith(TRAINING_FILE))
     epochs = workload.steps * workload.batch_size // fewest
     warning = (
-        f". These are few records: a hospital reads each of its {fewest} about {epochs} times in a round. "
-        "The model may learn them by heart, and then the voters refuse it"
+        f"\nwarning: a hospital with {fewest} training records runs about {epochs} epochs per round. "
+        "The model may overfit, and the voters will then reject it."
     )
     return (
-        f"{len(unique)} records of {path.name} are dealt to eight hospitals and a test file; so that a laptop "
-        f"can do it, each hospital does {workload.steps} steps of {workload.batch_size} records in a round"
+        f"{len(unique)} records of {path.name} were split among eight hospitals and a test set. "
+        f"Each hospital trains {workload.steps} steps with batch size {workload.batch_size} per round."
         f"{warning if epochs > _MAX_EPOCHS else ''}"
     )
 
@@ -134,7 +146,7 @@ def prepare(
 def _check_records(
     data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
 ) -> tuple[ChatData | ChoicesData, CheckResult]:
-    """The records as a trainer takes them; of long answers the beginning, if questions leave room for it."""
+    """Validate and encode the records. Truncate chats if over 90% of the records stay usable."""
     data_spec = _DATA.validate_json(json.dumps(data))
     if isinstance(data_spec, ChatData) and data_spec.max_tokens > _CHAT_TOKENS:
         truncated = data_spec.model_copy(update={"max_tokens": _CHAT_TOKENS})
@@ -145,15 +157,15 @@ def _check_records(
 
 
 def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -> dict[str, Any]:
-    """The draft with so much to do."""
-    # Late: transformers takes seconds, and bad files are refused before.
+    """Return the draft with the workload's steps and batch size, and LoRA on the upper layers only."""
+    # Imported here because it takes seconds, and invalid files should be rejected before that.
     from transformers import AutoConfig
 
     blocks = AutoConfig.from_pretrained(model).get_text_config().num_hidden_layers
-    # The upper third, as in the demo: voters compute what is below once for all adapters.
+    # Adapt only the upper third, so that voters can compute the lower layers once for all adapters.
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     training = {name: value for name, value in document["training"].items() if name != "schedule"}
-    # Smaller batches by the square root rule for Adam (arXiv:2205.10287).
+    # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     rate = training["learning_rate"] * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
     return document | {
         "name": "trial",
@@ -164,7 +176,7 @@ def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -
 
 
 def main() -> int:
-    """Parse the command line, prepare, say what was done."""
+    """Run ``prepare`` with the command line's arguments, print its summary, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m deploy.demo.custom_data")
     parser.add_argument("file", type=Path)
     parser.add_argument("--column", action="append", default=[])

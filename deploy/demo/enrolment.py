@@ -1,4 +1,4 @@
-"""How the networks of a local run come into the consortium: as ``docs/how-to/enrolment.md`` says."""
+"""Enrolment of the demo's networks, following ``docs/how-to/enrolment.md``."""
 
 from collections.abc import Mapping
 
@@ -25,29 +25,38 @@ def enrol_networks(
     hub: Client,
     node_options: Mapping[str, NodeOptions],
 ) -> list[NetworkNode]:
-    """Invite every network, make its node as ``node init`` does, and wait until the chain admits it.
+    """Invite each network, set up its node like ``collegium node init``, and wait for its admission.
+
+    Args:
+        supervisor: Watches the daemons while waiting.
+        layout: The run's paths.
+        addresses: Where the nodes reach the hub.
+        hub: A client with the admin's token.
+        node_options: Each node's settings, by network name.
 
     Raises:
-        LauncherError: a node cannot be made, or is not admitted in time.
-        HubError: the hub refuses, or does not answer.
+        DemoError: A node cannot be set up, or is not admitted in time.
+        HubError: The hub is unreachable or rejects a request.
     """
+    # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
+    trusted = layout.superlink_certificate if addresses.proxy_port is None else layout.hub_ca
     nodes = []
     for group, name in enumerate(node_options, start=1):
         invite = Invite(
             network=name,
             secret=hub.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
             hub_url=addresses.hub_url,
-            hub_ca=layout.hub_ca.read_text(),
+            hub_ca=trusted.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
         try:
             with translate_errors():
                 summary = set_up_node(layout.network(name), invite, node_options[name], None)
         except MachineCommandError as failure:
-            raise DemoError(f"the node of {name}: {failure.message}") from failure
+            raise DemoError(f"cannot set up the node of {name}: {failure.message}") from failure
         nodes.append(NetworkNode(name, summary.address, summary.enrolment))
         hub.approve_enrolment(summary.enrolment, summary.check_number)
-    # The council knows the accounts from the networks themselves, not from the hub.
+    # The council takes the addresses from the networks, and does not trust the hub for them.
     admissions = [
         Admit(node=node.address, signer=node.address, group=group)
         for group, node in enumerate(nodes, start=1)

@@ -1,4 +1,4 @@
-"""Measures adapters on the test records, beside the rounds, and tells the orchestrator."""
+"""Background evaluation of adapters on the test set. The results of rounds are also recorded at the hub."""
 
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -17,7 +17,7 @@ from tier_local.evaluation.intervals import Interval
 TIMEOUT_S = 1_800.0
 TEST_SET_NAME = "test"
 BASE, TRAINED = "base", "trained"
-"""The names of the two models that a measurement compares."""
+"""The names of the two models in an evaluation: without and with the adapter."""
 
 
 Metric = Literal["accuracy", "loss_nats"]
@@ -25,29 +25,35 @@ Metric = Literal["accuracy", "loss_nats"]
 
 @dataclass(frozen=True)
 class Evaluation:
-    """One model on the test records. Where answers are written and not chosen, there is no accuracy."""
+    """One model's results on the test set. ``accuracy`` is None for tasks without a fixed set of labels."""
 
     records: int
     loss_nats: Interval
     accuracy: Interval | None
     samples: tuple[Mapping[str, Any], ...]
-    """What ``collegium local evaluate --num-samples`` shows: question, right answer, and what models wrote."""
+    """Prompts with their references and the models' completions (``local evaluate --num-samples``)."""
     strata: tuple[Mapping[str, Any], ...] = ()
-    """Each one's name, records and correct answers."""
+    """The name, record count and number of correct predictions of each stratum."""
 
     @property
     def metric(self) -> Metric:
-        """What ``score`` is."""
+        """The name of the metric that ``score`` holds."""
         return "loss_nats" if self.accuracy is None else "accuracy"
 
     @property
     def score(self) -> Interval:
-        """The accuracy, or the loss where there is none."""
+        """The accuracy if there is one, otherwise the loss."""
         return self.accuracy or self.loss_nats
 
 
 class Evaluator:
-    """The test records of a run; measures one adapter at a time, in the order they are handed in."""
+    """Evaluates adapters on the test set in a background thread, one at a time, in submission order.
+
+    Args:
+        commands: Runs ``collegium local evaluate``.
+        layout: The run's paths.
+        model_cache: The folder that holds the base model.
+    """
 
     def __init__(self, commands: CommandRunner, layout: RunLayout, model_cache: Path) -> None:
         self._commands = commands
@@ -56,23 +62,34 @@ class Evaluator:
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
 
     def evaluate(self, name: str, adapter: Path, samples: int = 0) -> "Future[Evaluation]":
-        """Start measuring an adapter; ``name`` names the log.
+        """Queue the evaluation of an adapter.
 
-        It writes so many ``samples`` itself, and the base model too.
+        Args:
+            name: Names the log file.
+            adapter: The adapter's safetensors file.
+            samples: The number of sample completions to generate, with and without the adapter.
         """
         return self._executor.submit(lambda: self._evaluate(name, adapter, samples)[TRAINED])
 
     def evaluate_round(
         self, hub: Client, resource: RoundResponse, *, is_first: bool, samples: int = 0
     ) -> "Future[Mapping[str, Evaluation]]":
-        """Start measuring what a round ended with, and the base model beside it, and record it.
+        """Queue the evaluation of a closed round's resulting adapter, and record the result at the hub.
 
-        The parent of the first changes nothing in the base model, and has its figures.
+        Args:
+            hub: A client with the admin's token.
+            resource: The closed round.
+            is_first: Whether to also record the base model's result as round 0. The initial adapter does not
+                change the base model, so both have the same metrics.
+            samples: The number of sample completions to generate.
+
+        Returns:
+            A future of the evaluations, under the keys ``BASE`` and ``TRAINED``.
         """
         return self._executor.submit(self._evaluate_round, hub, resource, is_first, samples)
 
     def close(self) -> None:
-        """Drop what has not begun."""
+        """Cancel the evaluations that have not started."""
         self._executor.shutdown(wait=False, cancel_futures=True)
 
     def _evaluate_round(
@@ -106,14 +123,14 @@ class Evaluator:
         envelope = self._commands.run_json(
             f"evaluate-{name}",
             [
-                # At no lower priority: beside a heavy program it would hardly run, and the end waits for it.
+                # Not niced: on a busy machine it would starve, and the end of the run waits for it.
                 *(BIN / "collegium", "local", "evaluate", "--json"),
                 *("--task", self._layout.spec, "--records", self._layout.test_records),
                 *("--adapter", f"{TRAINED}={adapter}", "--model-cache", self._model_cache),
                 *("--num-generated", str(samples), "--num-samples", str(samples)),
             ],
             timeout_s=TIMEOUT_S,
-            # Answers stand beside the records that they belong to.
+            # Samples contain the user's records, which must not be logged.
             secret_output=samples > 0,
         )
         report = envelope["data"]

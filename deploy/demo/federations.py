@@ -1,6 +1,7 @@
-"""The hospitals of a deployed run: each has a site of its own, made as its commands make it.
+"""The hospitals' NVFlare sites for ``--inner deployed``.
 
-Their networks' servers are the nodes' (``collegium node start``). All stay up across the rounds.
+Each network's NVFlare server is started by its node (``collegium node start``). Servers and sites stay up
+between rounds.
 """
 
 from collections.abc import Sequence
@@ -18,18 +19,25 @@ from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_
 from tier_local.provisioning.kit import Kit
 
 _CONNECTED_LOG_LINE = "New client {}@"
-"""What NVFlare's server writes into its log."""
+"""What NVFlare's server logs when a site has connected."""
 
 
 def start_hospitals(
     supervisor: Supervisor, layout: RunLayout, hosts: Hosts, network_names: Sequence[str], model_cache: Path
 ) -> None:
-    """Make and start every hospital's site, and wait until its server has let it in.
+    """Provision and start every hospital's site, and wait until all have connected to their servers.
 
-    The hospitals' policies must be there, and the servers started.
+    The hospitals' policies must exist, and the servers must have been started.
+
+    Args:
+        supervisor: Runs the sites.
+        layout: The run's paths.
+        hosts: Where the servers and the sites run.
+        network_names: The networks whose hospitals to start.
+        model_cache: The folder that holds the base model.
 
     Raises:
-        LauncherError: a site cannot be made, a process ended, or not all were connected in time.
+        DemoError: A site cannot be provisioned, a process exited, or a site did not connect in time.
     """
     sites = [(name, hospital) for name in network_names for hospital in HOSPITALS]
     try:
@@ -39,7 +47,7 @@ def start_hospitals(
     except MachineCommandError as failure:
         raise DemoError(failure.message) from failure
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
-    # Servers first: a hospital that finds none tries again only ten seconds later.
+    # Wait for the servers first: a site that cannot connect retries only after ten seconds.
     supervisor.wait_for(
         lambda: all(
             hosts.network(name).accepts_connections(kit.server_address()[1]) for name, kit in servers.items()
@@ -59,7 +67,7 @@ def start_hospitals(
             in (servers[name].folder / "log.txt").read_text(errors="replace")
             for name, hospital in sites
         ),
-        "the hospitals to be connected with their servers",
+        "the hospitals to connect to their servers",
         READY_TIMEOUT_S,
     )
 

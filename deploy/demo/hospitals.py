@@ -1,9 +1,5 @@
-"""The hospitals of a local run: their names, and the policy that each has of its own.
+"""The demo's hospitals and their policies."""
 
-``python -m deploy.demo.hospitals RUN_FOLDER SPEC_DIGEST`` approves one more task at all of them.
-"""
-
-import argparse
 from pathlib import Path
 
 from deploy.demo.layout import RunLayout
@@ -12,15 +8,21 @@ from tier_local.policy.approval import approve_task
 from tier_local.provisioning.hospital import default_policy, write_policy
 
 HOSPITALS = tuple(f"hospital-{number}" for number in range(1, HOSPITALS_PER_NETWORK + 1))
-"""The names within every network."""
+"""The hospitals' names, which are the same in every network."""
 THREADS_PER_HOSPITAL = 1
-"""Several networks compute side by side on this machine, so each hospital takes one core."""
+"""One, because several networks train in parallel on this machine."""
 MIN_RECORDS_FOR_GROUPS = 10
-"""Held-out records per hospital: twice a first policy's group size, because some may be too long."""
+"""Held-out records per hospital: twice the default ``min_group_records``, as some may be too long to use."""
 
 
 def policy_file(layout: RunLayout, network: str, hospital: str) -> Path:
-    """Where a hospital's policy lies."""
+    """Return the path of a hospital's policy.
+
+    Args:
+        layout: The run's paths.
+        network: The network's name.
+        hospital: The hospital's name.
+    """
     return layout.network(network) / hospital / "policy" / "policy.json"
 
 
@@ -33,7 +35,7 @@ def write_policies(
         layout: The run's folders.
         network: The network's name.
         task_digest: The run's task, which each hospital approves.
-        has_few_records: The hospitals hold too few records for groups, so the policies demand none.
+        has_few_records: Whether to set ``min_group_records`` to 1, because the hospitals have too little data.
     """
     for hospital in HOSPITALS:
         policy = default_policy(hospital, layout.data / network / hospital)
@@ -49,12 +51,3 @@ def approve_at_all_hospitals(layout: RunLayout, task_digest: str) -> int:
     for file in files:
         approve_task(file, task_digest)
     return len(files)
-
-
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser(description="Approve a task at every hospital of a local run.")
-    parser.add_argument("folder", type=Path, help="the run's folder")
-    parser.add_argument("digest", help="the task's spec digest")
-    arguments = parser.parse_args()
-    if not approve_at_all_hospitals(RunLayout(arguments.folder), arguments.digest):
-        parser.error(f"{arguments.folder} has no hospitals: name the folder of a run")

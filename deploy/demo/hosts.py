@@ -1,7 +1,7 @@
-"""The hosts of a local run's processes: all are this machine, unless a caller says otherwise.
+"""Where the demo's processes run; by default, all on this machine's loopback interface.
 
-A test in network namespaces gives each party a host of its own: the address that the others reach it at, and
-the prefix (``ip netns exec NAME``) that puts a command there.
+``tests/network`` gives each party its own network namespace, with an address and a command prefix that enters
+the namespace.
 """
 
 import socket
@@ -20,21 +20,21 @@ _CONNECT_SCRIPT = (
 
 @dataclass(frozen=True)
 class Host:
-    """Where processes run, and how others reach them."""
+    """The address at which others reach a host, and the prefix that runs a command on it."""
 
     address: str = LOOPBACK_ADDRESS
     command_prefix: tuple[str, ...] = ()
 
     def command(self, command: Sequence[str | Path]) -> list[str]:
-        """The command line that runs ``command`` on this host."""
+        """Return the command line that runs ``command`` on this host."""
         return [*self.command_prefix, *(str(part) for part in command)]
 
     def accepts_connections(self, port: int, address: str | None = None) -> bool:
-        """Whether something on this host listens at the port, as seen from the host itself.
+        """Return whether a TCP connection from the host to one of its own ports succeeds.
 
         Args:
-            port: of the host.
-            address: one of the host's own; that which others reach it at, unless it is given.
+            port: The port to probe.
+            address: The local address to probe; by default, ``self.address``.
         """
         address = address or self.address
         if self.command_prefix:
@@ -61,17 +61,17 @@ THIS_MACHINE = Host()
 
 @dataclass(frozen=True)
 class Hosts:
-    """Who runs where: the hub with the chain, each network with its node and server, each hospital."""
+    """The hosts of the hub (with the chain), of the networks and of the hospitals."""
 
     hub: Host = THIS_MACHINE
     networks: Mapping[str, Host] = field(default_factory=dict)
     hospitals: Mapping[tuple[str, str], Host] = field(default_factory=dict)
-    """By network and name."""
+    """By network name and hospital name."""
 
     def network(self, name: str) -> Host:
-        """The host of a network's node and of its federation's server."""
+        """Return the host of a network's node and NVFlare server."""
         return self.networks.get(name, THIS_MACHINE)
 
     def hospital(self, network: str, name: str) -> Host:
-        """The host of a hospital."""
+        """Return the host of a hospital."""
         return self.hospitals.get((network, name), THIS_MACHINE)

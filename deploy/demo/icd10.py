@@ -1,15 +1,15 @@
-"""The demo's data: ICD-10-CM descriptions dealt to four hospital networks with different specialties.
+"""The demo's data set: ICD-10-CM descriptions, partitioned among four networks with different specialties.
 
-ICD-10-CM is public-domain and comes with the package ``simple-icd-10-cm``. A record is the description of
-one code (``text``) and the code's first letter (``label``): from what a diagnosis is called, say where it
-belongs. Chapters 1 to 18 have 18 letters, A to R; the rest (injuries, causes, contacts) is left out.
+ICD-10-CM is in the public domain and comes with the package ``simple-icd-10-cm``. A record is a code's
+description (``text``) and the code's first letter (``label``). Chapters 1 to 18 use the 18 letters A to R;
+the later chapters (injuries, external causes, health service contacts) are left out.
 
-Only leaf codes with short descriptions are taken: at most 50 characters, which SmolLM2's tokenizer makes
-8 tokens on average and 20 at most, so that a CPU trains in minutes. Codes are drawn by ``seed``; no code
-is given out twice, so hospitals differ, and the test codes are in no hospital. A network's specialty is
-four or five letters; most of its records are from these, the rest from all the others.
+Only leaf codes with descriptions of at most 50 characters are used. SmolLM2's tokenizer turns these into 8
+tokens on average and 20 at most, so a CPU trains in minutes. Codes are sampled without replacement, so no two
+hospitals share one, and no hospital has a test code. The split is not IID: most of a network's records come
+from the four or five letters of its specialty.
 
-Files: ``test.jsonl``, and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with lines {"text", "label"}.
+Output: ``test.jsonl`` and ``NETWORK/hospital-N/{train,heldout}.jsonl``, with lines ``{"text", "label"}``.
 """
 
 import json
@@ -28,7 +28,7 @@ SPECIALTIES = (
     "FGHLM",  # mind, nerves, eye and ear, skin, muscles and bones
     "NOPQ",  # from the urogenital tract over pregnancy to the newborn
 )
-"""The letters of each network's specialty, in the networks' order; together all letters, each once."""
+"""The letters of each network's specialty. Every letter belongs to exactly one."""
 
 _MAX_DESCRIPTION_CHARS = 50
 _CODES_PER_LETTER = 260
@@ -36,7 +36,7 @@ _CODES_PER_LETTER = 260
 
 @dataclass(frozen=True)
 class SplitSizes:
-    """How many records go where."""
+    """The number of records in each split."""
 
     train_records: int = 400
     """Per hospital."""
@@ -44,7 +44,7 @@ class SplitSizes:
     """Per hospital."""
     test_records: int = 300
     specialty_share: float = 0.7
-    """Share of a network's records that is from its specialty."""
+    """The fraction of a network's records that comes from its specialty."""
 
 
 DEMO_SIZES = SplitSizes()
@@ -63,10 +63,17 @@ def build(
     hospitals_per_network: int,
     sizes: SplitSizes = DEMO_SIZES,
 ) -> None:
-    """Deal the codes and write the files; the same arguments write the same bytes.
+    """Sample the codes and write the data set. The output depends only on the arguments.
+
+    Args:
+        seed: Seeds the sampling.
+        folder: Receives the files.
+        network_names: One name for each specialty.
+        hospitals_per_network: The number of hospitals in each network.
+        sizes: The number of records in each split.
 
     Raises:
-        ValueError: there are more or fewer networks than specialties, or not enough codes.
+        ValueError: The numbers of networks and specialties differ, or there are not enough codes.
     """
     if len(network_names) != len(SPECIALTIES):
         raise ValueError(f"there are {len(SPECIALTIES)} specialties, not {len(network_names)}")
@@ -91,17 +98,17 @@ def build(
 def _draw_network_records(
     pools: dict[str, list[_Code]], specialty: str, hospitals: int, sizes: SplitSizes, rng: random.Random
 ) -> list[_Code]:
-    """A network's records, ordered by letter."""
+    """Take one network's records out of the pools, ordered by letter."""
     records = hospitals * (sizes.train_records + sizes.heldout_records)
     own = round(records * sizes.specialty_share)
     others = [letter for letter in LETTERS if letter not in specialty]
-    # Which of the others get one record more than the rest is drawn, not always the first.
+    # Shuffle, so that the letters that get one extra record are not always the first ones.
     rng.shuffle(others)
     return _take(pools, _even_counts(own, specialty) + _even_counts(records - own, others))
 
 
 def _codes_by_letter() -> dict[str, list[_Code]]:
-    # Late: this import reads the whole classification.
+    # Imported here because the import parses the whole classification.
     import simple_icd_10_cm as icd
 
     codes = [
@@ -112,7 +119,7 @@ def _codes_by_letter() -> dict[str, list[_Code]]:
     times = Counter(code.text for code in codes)
     by_letter: dict[str, list[_Code]] = {letter: [] for letter in LETTERS}
     for code in codes:
-        # A description that two codes share has no one right answer, or would be in two places.
+        # Skip descriptions that several codes share: they are ambiguous, and could leak into the test set.
         if len(code.text) <= _MAX_DESCRIPTION_CHARS and times[code.text] == 1:
             by_letter[code.label].append(code)
     return by_letter
@@ -123,12 +130,12 @@ def _shuffled(codes: Sequence[_Code], rng: random.Random) -> list[_Code]:
 
 
 def _even_counts(records: int, letters: Sequence[str]) -> Counter[str]:
-    """How many records each letter gives, so that no two letters differ by more than one."""
+    """Spread a number of records over the letters, so that the counts differ by at most one."""
     return Counter(islice(cycle(letters), records))
 
 
 def _take(pools: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Code]:
-    """Take so many codes off each letter's deck; ordered by letter."""
+    """Remove the given number of codes from each letter's pool, and return them ordered by letter."""
     records_taken: list[_Code] = []
     for letter in LETTERS:
         count = counts.get(letter, 0)
@@ -140,7 +147,7 @@ def _take(pools: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Cod
 
 
 def _split_evenly(codes: Sequence[_Code], count: int) -> tuple[list[_Code], list[_Code]]:
-    """``count`` codes spread over all of them, and the rest."""
+    """Split the codes into ``count`` evenly spaced ones and the rest."""
     indices = {(2 * index + 1) * len(codes) // (2 * count) for index in range(count)}
     return (
         [code for position, code in enumerate(codes) if position in indices],

@@ -1,156 +1,197 @@
-"""Where a local run keeps everything: one folder, one sub-folder or file per subject."""
+"""The files and folders of a demo run."""
 
 import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
 
+ANVIL = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
+"""The local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
+
 
 @dataclass(frozen=True)
 class RunLayout:
-    """The paths below the folder of one run."""
+    """The paths inside one run's folder."""
 
     folder: Path
 
     @property
     def marker(self) -> Path:
-        """Says that this folder is a run's, and may be removed for the next one."""
+        """Marks the folder as the demo's own, which the next run may delete."""
         return self.folder / ".collegium-run"
 
     @property
     def logs(self) -> Path:
+        """One log file per daemon and command."""
         return self.folder / "logs"
 
     @property
     def hub(self) -> Path:
-        """What ``collegium hub init`` fills."""
+        """The folder that ``collegium hub init`` fills."""
         return self.folder / "hub"
 
     @property
     def hub_settings(self) -> Path:
+        """The hub's settings file."""
         return self.hub / "hub.toml"
 
     @property
     def keys(self) -> Path:
+        """The hub's private keys."""
         return self.hub / "keys"
 
     @property
     def tokens(self) -> Path:
+        """The hub's API tokens, one file per role."""
         return self.hub / "tokens"
 
     @property
     def chain_state(self) -> Path:
+        """Anvil's saved state."""
         return self.folder / "chain" / "state.json"
 
     @property
     def chain_history(self) -> Path:
-        """Old states that Anvil has no room for; of no use to the next Anvil."""
+        """Anvil's disk cache of old states; a restarted Anvil cannot use it."""
         return self.folder / "chain" / "history"
 
     @property
     def deployment(self) -> Path:
+        """The addresses of the contracts."""
         return self.hub / "deployment.json"
 
     @property
     def database(self) -> Path:
+        """The hub's SQLite database."""
         return self.hub / "database" / "hub.sqlite3"
 
     @property
     def artifacts(self) -> Path:
+        """The hub's artifact store."""
         return self.hub / "artifacts"
 
     @property
     def coordinator_journal(self) -> Path:
+        """The round coordinator's record of timings and traffic."""
         return self.hub / "journal.jsonl"
 
     @property
     def hub_ca(self) -> Path:
+        """The certificate of the hub's private CA, which issues the proxy's certificate."""
         return self.hub / "tls" / "ca.pem"
 
     @property
+    def superlink_certificate(self) -> Path:
+        """The SuperLink's self-signed certificate."""
+        return self.hub / "tls" / "superlink.pem"
+
+    @property
+    def ports(self) -> Path:
+        """The ports of the chain and the hub, saved for ``--reopen``."""
+        return self.folder / "ports.json"
+
+    @property
+    def learning_curve(self) -> Path:
+        """The plot of the test metric after each round."""
+        return self.folder / "learning-curve.png"
+
+    @property
     def data(self) -> Path:
+        """The hospitals' records and the test set."""
         return self.folder / "data"
 
     @property
     def test_records(self) -> Path:
+        """The test set, which no hospital holds."""
         return self.data / "test.jsonl"
 
     @property
     def task(self) -> Path:
+        """The task's spec, terms and initial adapter."""
         return self.folder / "task"
 
     @property
     def spec(self) -> Path:
+        """The task spec."""
         return self.task / "task.json"
 
     @property
     def initial_adapter(self) -> Path:
+        """The parent of the first round."""
         return self.task / "adapter.safetensors"
 
     @property
     def evaluations(self) -> Path:
+        """The adapters that were downloaded for evaluation."""
         return self.folder / "evaluations"
 
     @property
     def baselines(self) -> Path:
+        """The adapters that the networks trained alone."""
         return self.folder / "baselines"
 
     @property
     def result(self) -> Path:
+        """The final adapter, in PEFT format."""
         return self.folder / "adapter"
 
     @property
     def report(self) -> Path:
+        """The run's report; it exists once the run has finished."""
         return self.folder / "report.json"
 
     @property
     def approved_actions(self) -> Path:
-        """What the council has agreed on, and not yet ordered."""
-        return self.folder / "council" / "minutes.json"
+        """The governance calls that the council members may currently sign."""
+        return self.folder / "council" / "approved-actions.json"
 
     @property
     def pinned_council(self) -> Path:
-        """For ``collegium verify --signers``."""
+        """The council's addresses, for ``collegium verify --signers``."""
         return self.folder / "council" / "signers.txt"
 
     @property
     def funder_key(self) -> Path:
+        """The key of the account that holds the test tokens."""
         return self.folder / "funder" / "key"
 
     def council_key(self, member: str) -> Path:
+        """Return the key file of a council member."""
         return self.folder / "council" / member / "key"
 
     def network(self, name: str) -> Path:
-        """The folder of one network: its own files, which the hub never opens."""
+        """Return a network's private folder, which the hub never reads."""
         return self.folder / "networks" / name
 
     def federation(self, name: str) -> Path:
-        """Where the startup kits of a network's participants lie, when its federation is deployed."""
+        """Return the folder of a deployed network's NVFlare startup kits."""
         return self.network(name) / "federation"
 
     def node_settings(self, name: str) -> Path:
+        """Return the settings file of a network's node."""
         return self.network(name) / "node.toml"
 
     def hospital_settings(self, network: str, hospital: str) -> Path:
+        """Return the settings file of a hospital in a deployed network."""
         return self.network(network) / hospital / "hospital.toml"
 
     def signer_socket(self, name: str) -> Path:
-        """Where the process that holds the node's key is asked for signatures."""
+        """Return the socket of the signer process, which holds a node's key."""
         return self.network(name) / "signer" / "socket"
 
     def make(self) -> None:
-        """Make the folders; those with secrets only for their owner."""
+        """Create the folders. Those that hold secrets are accessible only to their owner."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.marker.write_text("The folder of a local run of Collegium; the next run removes it.\n")
+        self.marker.write_text("Created by `collegium demo`. The next run deletes this folder.\n")
         for folder in (self.chain_state.parent, self.hub, self.evaluations):
             folder.mkdir(parents=True, exist_ok=True)
-        # Logs too: a daemon may say more than its author meant to.
+        # Logs are private too, in case a daemon logs something sensitive.
         for folder in (self.keys, self.tokens, self.logs):
             folder.mkdir(mode=0o700, exist_ok=True)
 
 
 def write_json(path: Path, value: object) -> None:
-    """Write ``value`` as indented JSON, all at once."""
+    """Write ``value`` atomically as indented JSON."""
     path.parent.mkdir(parents=True, exist_ok=True)
     temporary = path.with_name(path.name + ".part")
     temporary.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n")

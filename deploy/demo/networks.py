@@ -1,4 +1,4 @@
-"""The hospital networks of a local run: their own files, their keys, their nodes."""
+"""The demo's hospital networks: their nodes' settings, and their approval of the task."""
 
 import sys
 from collections.abc import Mapping, Sequence
@@ -21,7 +21,7 @@ BREAKING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "break")
 
 @dataclass(frozen=True)
 class NetworkNode:
-    """One network as the consortium knows it: its name and its node's address."""
+    """An enrolled network: its name, its node's address and its enrolment number."""
 
     name: str
     address: str
@@ -38,7 +38,17 @@ def build_node_options(
     inner: InnerMode,
     inner_commands: Mapping[str, Sequence[str]],
 ) -> dict[str, NodeOptions]:
-    """What each network would tell ``collegium node init``; the hospitals' policies must be there."""
+    """Return each network's options for ``set_up_node``. The hospitals' policies must exist.
+
+    Args:
+        layout: The run's paths.
+        hub: Where the nodes reach the chain and the SuperLink.
+        hosts: Where the networks run.
+        names: The networks' names.
+        model_cache: The folder that holds the base model.
+        inner: Where the inner rounds run.
+        inner_commands: Commands that replace the inner tier of misbehaving networks, by name.
+    """
     ports = iter(free_ports(2 * len(names)))
     return {
         name: NodeOptions(
@@ -46,7 +56,7 @@ def build_node_options(
             network=_network(layout, name, model_cache, inner),
             server=(hosts.network(name).address, next(ports)) if inner is InnerMode.DEPLOYED else None,
             extra_settings={
-                "superlink_url": f"https://{hub.proxy}",
+                "superlink_url": hub.superlink_url,
                 "supernode_port": next(ports),
                 "inner_command": inner_commands.get(name),
             },
@@ -58,12 +68,20 @@ def build_node_options(
 def approve_task(
     commands: CommandRunner, layout: RunLayout, hosts: Hosts, nodes: Sequence[NetworkNode], task: int
 ) -> None:
-    """Each network's node signs its approval of the task and hands it to the orchestrator."""
+    """Make each node sign its approval of a task and submit it to the hub.
+
+    Args:
+        commands: Runs ``collegium node approve``.
+        layout: The run's paths.
+        hosts: Where the networks run.
+        nodes: The approving nodes.
+        task: The task's number.
+    """
     for node in nodes:
         commands.run(
             f"node-approve-{node.name}",
             [
-                # The doctor would take as long as a round: all hospitals share this machine.
+                # The doctor's trial would take as long as a round, because all hospitals share this machine.
                 *(BIN / "collegium", "node", "approve", "--yes", "--no-doctor"),
                 *("--config", layout.node_settings(node.name), "--task", str(task)),
             ],

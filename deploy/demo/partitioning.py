@@ -1,9 +1,9 @@
-"""Who gets which records of people's own file, and how many, so that a laptop can do a round of the demo.
+"""Partitioning of the user's records among the hospitals, and a workload that fits a laptop.
 
-Model and records are whatever they are; how much is learnt and measured is bounded, and takes about as long
-as in the demo.
+The amount of training and evaluation is scaled down for larger models and longer records, so that a run takes
+about as long as the default demo.
 
-Shapes: N records, R of them somewhere.
+Shapes: N is the number of all records, R the size of a subset.
 """
 
 from dataclasses import dataclass
@@ -16,23 +16,23 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 MIN_RECORDS = 100
 _SPECIALTY_TENTHS = 7
-"""So many tenths of a network's records are from its own part of the strata, the rest from all."""
+"""Tenths of a network's records that come from its own range of strata; the rest come from all strata."""
 
-# What fits a laptop, of a model with as many parameters as the demo's. Larger ones get less.
+# Token budgets for a model of this size. Larger models get proportionally less.
 _PARAMETERS = 135e6
 _TRAINING_TOKENS = 8_000
-"""By a hospital in a round."""
+"""Per hospital and round."""
 _HELDOUT_TOKENS = 3_000
-"""Of a hospital; each voter measures five adapters on them."""
+"""Per hospital; each voter evaluates five adapters on them."""
 _TEST_TOKENS = 20_000
 _MAX_STEPS, MAX_BATCH_SIZE = 10, 16
 _HELDOUT_RECORDS, _TEST_RECORDS = (4, 64), (20, 300)
-"""At least and at most."""
+"""Minimum and maximum."""
 
 
 @dataclass(frozen=True)
 class Workload:
-    """How much is learnt by a hospital in a round, held out by it, and tested on."""
+    """Training steps, batch size and held-out records per hospital, and the size of the test set."""
 
     steps: int
     batch_size: int
@@ -41,7 +41,13 @@ class Workload:
 
     @classmethod
     def for_laptop(cls, parameters: int, record_tokens: float, passes_per_record: int) -> "Workload":
-        """What a laptop can do; ``passes_per_record`` is how often a record is read to measure it."""
+        """Return the largest workload within the token budgets.
+
+        Args:
+            parameters: The base model's parameter count.
+            record_tokens: The mean length of a record, in tokens.
+            passes_per_record: The forward passes needed to evaluate one record.
+        """
         records_per_token = min(1.0, _PARAMETERS / parameters) / record_tokens
         trained_records = max(1, int(_TRAINING_TOKENS * records_per_token))
         steps = min(_MAX_STEPS, trained_records)
@@ -56,10 +62,18 @@ class Workload:
 
 
 def partition(strata_N: NDArray[np.int64], workload: Workload, seed: int) -> dict[str, NDArray[np.int64]]:
-    """The places (R) of the records in each file, by its name below the folder of all data.
+    """Partition records into a test set and each hospital's training and held-out sets.
 
-    Networks differ as the strata do: each has a part of its own of the records in the order of their
-    strata, and some from everywhere. No file has less than one record if there are ``MIN_RECORDS``.
+    The split is not IID: each network gets mostly one contiguous range of the strata. With at least
+    ``MIN_RECORDS`` records, no file is empty.
+
+    Args:
+        strata_N: Each record's stratum, such as its label.
+        workload: Limits the sizes of the held-out and test sets.
+        seed: Seeds the shuffle.
+
+    Returns:
+        The indices of each file's records, by the file's path relative to the data folder.
     """
     order_N = np.random.RandomState(seed).permutation(len(strata_N))
 
@@ -81,7 +95,7 @@ def partition(strata_N: NDArray[np.int64], workload: Workload, seed: int) -> dic
 
 
 def _split_evenly(indices_R: NDArray[np.int64], count: int) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """So many of the places, at even distances, and the rest."""
+    """Split the indices into ``count`` evenly spaced ones and the rest."""
     is_picked = np.zeros(len(indices_R), dtype=np.bool_)
     is_picked[(2 * np.arange(count) + 1) * len(indices_R) // (2 * count)] = True
     return indices_R[is_picked], indices_R[~is_picked]

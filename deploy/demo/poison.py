@@ -1,10 +1,10 @@
-"""Networks that do not behave, as an inner command in the place of ``python -m tier_local``.
+"""Misbehaving networks: a drop-in replacement for a node's inner command, ``python -m tier_local``.
 
-The first argument says how. Both sign with their own key and follow the protocol otherwise.
+The first argument selects the attack. The node otherwise follows the protocol and signs with its own key.
 
-* ``poison`` trains like everybody and then sends parent − 5 · (trained − parent), but for LoRA's A. As a
-  voter it measures nothing and reports losses by which every proposal does eight nats of harm.
-* ``break`` sends, in the first round only, numbers so large that every voter calls the file BROKEN.
+* ``poison`` trains honestly, then submits parent − 5 · (trained − parent) for all tensors except LoRA's A. As
+  a voter it evaluates nothing, and claims that every proposal increases the loss by eight nats.
+* ``break`` submits, in the first round only, values so large that every voter marks the adapter as broken.
 """
 
 import argparse
@@ -30,7 +30,7 @@ CLAIMED_HARM_NATS = 8.0
 
 
 def main() -> int:
-    """Run one inner job; the other arguments and the exit codes are those of ``tier_local``."""
+    """Run one inner job. The remaining arguments and the exit codes are those of ``tier_local``."""
     attack, *job = sys.argv[1:]
     honest = [sys.executable, "-P", "-m", "tier_local", *job]
     arguments = _arguments(job) if job[0] in ("train", "evaluate") else None
@@ -41,7 +41,7 @@ def main() -> int:
         return 0
     if arguments.exit_with_parent is not None:
         die_with_parent(arguments.exit_with_parent, signal.SIGKILL)
-    # The last of equal options counts: the inner job follows this process, as this one follows the node.
+    # The last occurrence of an option wins, so the job exits with this process, which exits with the node.
     result = subprocess.run([*honest, "--exit-with-parent", str(os.getpid())], check=False)
     if result.returncode == 0:
         _scale_update(arguments, attack)
@@ -56,7 +56,7 @@ def _scale_update(arguments: argparse.Namespace, attack: str) -> None:
     trained = manifest.decode(adapter_file.read_bytes())
     poisoned = {name: _scaled(parent[name], trained[name], SCALES[attack]) for name in parent}
     if attack == "poison":
-        # The model sees B · A. With both factors flipped, a part of the update would keep its sign, and help.
+        # The model uses B · A. If both factors were flipped, part of the update would keep its sign and help.
         poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
     data = manifest.encode(poisoned)
     adapter_file.write_bytes(data)
@@ -82,7 +82,7 @@ def _claim_harm(arguments: argparse.Namespace) -> None:
         "network": Network.read(arguments.network).name,
         "parent_digest": adapter_digest(arguments.parent.read_bytes()),
         "candidates": {name: adapter_digest(Path(file).read_bytes()) for name, file in names_and_files},
-        # Beside a better parent the node would look for one poison, and spare the other proposals.
+        # If the parent looked better, the node would search for a single harmful proposal and spare the rest.
         "losses_nats": {"parent": CLAIMED_HARM_NATS, **losses},
         "sites": 0,
         "records": 0,

@@ -1,11 +1,11 @@
-"""Free ports."""
+"""Allocation of free TCP ports, shared by the demo and the tests."""
 
 import socket
 from contextlib import ExitStack
 
 
 def free_ports(count: int) -> list[int]:
-    """``count`` different ports that nothing here listens at; held together, so that none is given twice."""
+    """Return ``count`` distinct loopback ports that are free at the moment."""
     with ExitStack() as stack:
         ports = []
         for _ in range(count):

@@ -1,4 +1,4 @@
-"""What a local run is made of: the demo's real model and data, or the tiny ones of the end-to-end test."""
+"""Demo profiles: a real model with ICD-10 data, or a tiny random model for tests."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Literal, Self
 
 TOKEN = 10**18
-"""Base units of one token."""
+"""One token, in base units."""
 POOL, COLLATERAL = 3_000 * TOKEN, 1_000 * TOKEN
-"""Of a run with money."""
+"""The task's reward pool and each network's collateral, with ``--money``."""
 MIN_PHASE_S = 10
 
 NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
-"""The hospital networks of a local run, in the order of the data's specialties."""
+"""The hospital networks, in the order of ``icd10.SPECIALTIES``."""
 HOSPITALS_PER_NETWORK = 2
 
 _HERE = Path(__file__).parent
@@ -23,14 +23,14 @@ class InnerMode(StrEnum):
     """Where the networks' inner rounds run."""
 
     SIMULATOR = "simulator"
-    """In NVFlare's simulator, started anew for each round."""
+    """In NVFlare's simulator, which is restarted for every job."""
     DEPLOYED = "deployed"
-    """In each network's own federation, up across the rounds."""
+    """In a provisioned NVFlare federation per network, which stays up between rounds."""
 
 
 @dataclass(frozen=True)
 class Profile:
-    """One kind of run; ``terms`` are the task's, but for its digests and its gate."""
+    """A task draft, the task's on-chain terms (without digests and gate), and the networks' names."""
 
     name: Literal["demo", "tiny"]
     draft: Path
@@ -38,7 +38,7 @@ class Profile:
     networks: tuple[str, ...] = NETWORK_NAMES
 
     def with_terms(self, **terms: int) -> Self:
-        """The same with some other terms."""
+        """Return a copy with the given terms replaced."""
         return replace(self, terms={**self.terms, **terms})
 
 
@@ -51,19 +51,19 @@ DEMO = Profile(
         "voters": 4,
         "min_seats": 4,
         "tolerance_micronats": 250_000,
-        # Phases end early when all is in; a busy machine may need minutes to start the process of a node.
+        # A phase ends as soon as all messages are in. The limits are generous for busy machines.
         "training_s": 900,
         "committing_s": 900,
         "revealing_s": 600,
         "attesting_s": 600,
-        # The payout waits for it. A consortium takes days.
+        # The payout waits for the appeal period. A real consortium would allow days.
         "appeal_s": MIN_PHASE_S,
         "notice_s": 0,
         "not_before_unix_s": 0,
     },
 )
 
-# Fewer of everything: what takes time here is not the tiny model but starting NVFlare for each inner job.
+# Fewer rounds and roles, because starting NVFlare for each inner job takes longer than the tiny model.
 TINY = replace(DEMO, name="tiny", draft=_HERE / "tiny_task.json").with_terms(
     rounds=1, proposers=2, voters=3, training_s=300, committing_s=300, revealing_s=300, attesting_s=300
 )

@@ -1,6 +1,6 @@
-"""A tiny Llama with random weights from a fixed recipe, and a tokenizer that knows single bytes.
+"""A tiny Llama with seeded random weights and a byte-level tokenizer.
 
-It learns toy records in seconds; the tiny profile and the tests use it in place of a real model.
+It learns toy data in seconds. The tiny profile and the tests use it instead of a real model.
 """
 
 import json
@@ -27,7 +27,7 @@ _END = "<|end|>"
 
 
 def write(folder: Path) -> None:
-    """Write the model as ``save_pretrained`` would; the same bytes everywhere."""
+    """Write the model in the format of ``save_pretrained``, with identical bytes on every machine."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "config.json").write_text(json.dumps(_CONFIG, indent=2) + "\n")
     save_file(_weights(), folder / "model.safetensors", metadata={"format": "pt"})
@@ -55,7 +55,7 @@ def _weights() -> dict[str, np.ndarray]:
             f"{block}.mlp.up_proj.weight": (inner, width),
             f"{block}.mlp.down_proj.weight": (width, inner),
         }
-    # RandomState and not Generator: numpy promises that its stream never changes.
+    # Unlike Generator's, RandomState's stream is guaranteed to be stable across NumPy versions.
     random = np.random.RandomState(_SEED)
     return {name: _tensor(random, shapes[name]) for name in sorted(shapes)}
 
@@ -63,7 +63,7 @@ def _weights() -> dict[str, np.ndarray]:
 def _tensor(random: np.random.RandomState, shape: tuple[int, ...]) -> np.ndarray:
     if len(shape) == 1:
         return np.ones(shape, dtype=np.float32)
-    # Uniform numbers take no libm call, so they are the same on every machine.
+    # Uniform sampling does not call libm, so it gives the same values on every machine.
     bound = (3.0 / shape[-1]) ** 0.5
     return random.uniform(-bound, bound, shape).astype(np.float32)
 

@@ -1,4 +1,4 @@
-"""The report of a local run: what was measured, as ``report.json`` and as tables for people."""
+"""The report of a demo run, as ``report.json`` and as tables for the terminal."""
 
 import json
 from collections import defaultdict
@@ -25,19 +25,20 @@ class _Model(BaseModel):
 
 
 class TestSetReport(_Model):
-    """One figure on the test records: base model, after each round, each network alone if measured."""
+    """One metric on the test set: for the base model, after each round, and optionally for each baseline."""
 
     metric: Metric
     base: float
     rounds: tuple[float, ...]
     intervals: Mapping[str, tuple[float | None, float | None]]
-    """``base`` or the round's number → 95 % interval."""
+    """95% confidence intervals by ``base`` or round number, in the order of ``base`` and ``rounds``."""
     test_records: int
     baselines: Mapping[str, float] | None = None
+    """The result of each network's training alone, by network name."""
 
 
 class ProposalReport(_Model):
-    """One proposal and what the voters made of it."""
+    """One proposal and the voters' verdict on it."""
 
     node: str
     network: str
@@ -48,7 +49,7 @@ class ProposalReport(_Model):
 
 
 class RoundReport(_Model):
-    """One round: its outcome and what it cost: gas by kind of transaction, seconds by phase and stage."""
+    """One round's outcome and cost: gas by transaction type, seconds by phase and stage, and bytes."""
 
     round: int
     phase: str
@@ -56,14 +57,14 @@ class RoundReport(_Model):
     proposals: tuple[ProposalReport, ...]
     aggregate: str | None
     faults: Mapping[str, FaultName]
-    """By network."""
+    """By network name."""
     gas: Mapping[str, int]
     seconds: Mapping[str, float]
     bytes: Mapping[str, int]
 
 
 class AuditReport(_Model):
-    """What of the hub's audit log was verified: its rows, and those whose root is on chain, in epochs."""
+    """The verified part of the hub's audit log: all rows, and those anchored on chain."""
 
     rows: int
     anchored_rows: int
@@ -72,7 +73,7 @@ class AuditReport(_Model):
 
 
 class MoneyReport(_Model):
-    """Where the money of a run went, in base units of the token; ``fined`` and ``paid`` are by node."""
+    """The payments of a run, in the token's base units. ``fined`` and ``paid`` are by node address."""
 
     pool: int
     collateral: int
@@ -82,7 +83,7 @@ class MoneyReport(_Model):
 
 
 class RunReport(_Model):
-    """The whole run."""
+    """The content of ``report.json``."""
 
     profile: str
     seed: int
@@ -92,24 +93,23 @@ class RunReport(_Model):
     test_set: TestSetReport
     rounds: tuple[RoundReport, ...]
     points: Mapping[str, int]
-    """Node → what it earned, in thousandths of a point."""
+    """Thousandths of a point, by node address."""
     money: MoneyReport | None
     networks: Mapping[str, str]
-    """Node → its network's name."""
+    """Network names by node address."""
     verified: bool
-    fault: str | None
-    """What the verifier found wrong, if anything."""
+    verification_error: str | None
     audit: AuditReport | None
-    """None where the log is not what was written."""
+    """None if verification failed."""
     adapter_folder: str
     seconds: Mapping[str, float]
     seconds_total: float = Field(ge=0)
 
     def to_json(self) -> dict[str, object]:
-        """The report as JSON values; ``baselines`` is left out where it was not measured."""
+        """Return the report as JSON values, without ``baselines`` if none were trained."""
         return self.model_dump(mode="json", exclude_none=False) | {
             "test_set": self.test_set.model_dump(
-                mode="json", exclude={"alone"} if self.test_set.baselines is None else None
+                mode="json", exclude={"baselines"} if self.test_set.baselines is None else None
             )
         }
 
@@ -117,7 +117,14 @@ class RunReport(_Model):
 def build_round_report(
     resource: RoundResponse, network_by_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
-    """One round out of the orchestrator's resource and the coordinator's journal."""
+    """Combine the hub's view of a round with the coordinator's journal.
+
+    Args:
+        resource: The round, as the hub returns it.
+        network_by_node: Network names by node address.
+        poisoned_node: The attacker's address, if there is one.
+        journal: The coordinator's journal file.
+    """
     stages, traffic = _read_round_journal(journal, resource.task, resource.round)
     return RoundReport(
         round=resource.round,
@@ -145,10 +152,10 @@ def build_round_report(
 def _read_round_journal(
     journal: Path, task: int, round_number: int
 ) -> tuple[dict[str, float], dict[str, int]]:
-    """The slowest node of each stage, since nodes work side by side, and the bytes of all.
+    """Return the slowest node's seconds for each stage, and the total traffic in bytes.
 
-    ``answer_STAGE`` is from the question to the answer, waiting included (questions go out ahead of their
-    phase); ``work_STAGE`` is what the node itself took for it.
+    ``reply_STAGE`` is the time from request to reply. It includes waiting, because requests are sent ahead of
+    their phase. ``work_STAGE`` is the node's own processing time.
     """
     slowest: dict[str, float] = defaultdict(float)
     traffic = {"to_nodes": 0, "from_nodes": 0}
@@ -156,7 +163,7 @@ def _read_round_journal(
         entry = json.loads(line)
         if (entry["task"], entry["round"]) != (task, round_number):
             continue
-        seconds = {f"answer_{entry['stage']}": entry["seconds"]}
+        seconds = {f"reply_{entry['stage']}": entry["seconds"]}
         seconds |= {f"work_{stage}": spent for stage, spent in entry["node_seconds"].items()}
         for stage, spent in seconds.items():
             slowest[stage] = round(max(slowest[stage], spent), 2)
@@ -168,7 +175,13 @@ def _read_round_journal(
 def build_test_set_report(
     base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation] | None
 ) -> TestSetReport:
-    """The figures as the report holds them."""
+    """Collect the evaluations of a run.
+
+    Args:
+        base: The base model's evaluation.
+        rounds: The evaluation after each round, by round number.
+        baselines: The evaluation of each network's baseline, or None.
+    """
     evaluations = {"base": base} | {str(number): each for number, each in rounds.items()}
     return TestSetReport(
         metric=base.metric,
@@ -181,16 +194,16 @@ def build_test_set_report(
 
 
 def print_report(report: RunReport, console: Console) -> None:
-    """Print the report for people."""
+    """Print the tables of test results, rounds and points."""
     console.print(_test_set_table(report.test_set))
     console.print(_round_table(report))
     console.print(_points_table(report))
 
 
 def print_samples(samples: Sequence[Mapping[str, Any]], console: Console) -> None:
-    """Print records of the test file with what base model and final model write; in no file."""
-    table = Table(title="Answers", show_lines=True)
-    columns = ("question", "in the file", "base model", "final model")
+    """Print test prompts with the completions of the base model and the final model. They are not saved."""
+    table = Table(title="Sample completions", show_lines=True)
+    columns = ("prompt", "reference", "base model", "final model")
     for column in columns:
         table.add_column(column, ratio=1)
     for each in samples:
@@ -200,19 +213,17 @@ def print_samples(samples: Sequence[Mapping[str, Any]], console: Console) -> Non
 
 
 def _test_set_table(report: TestSetReport) -> Table:
-    what, heading = (
-        ("Accuracy", "accuracy") if report.metric == "accuracy" else ("Loss", "nats per answer token")
-    )
-    table = Table(title=f"{what} on {report.test_records} test records nobody trained on")
+    name, heading = ("Accuracy", "accuracy") if report.metric == "accuracy" else ("Loss", "nats per token")
+    table = Table(title=f"{name} on {report.test_records} test records")
     table.add_column("model")
     table.add_column(heading, justify="right")
-    table.add_column("95 % interval", justify="right")
+    table.add_column("95% interval", justify="right")
     for (key, (low, high)), score in zip(
         report.intervals.items(), (report.base, *report.rounds), strict=True
     ):
         name = "base model" if key == "base" else f"after round {key}"
-        ends = "too few unlike values" if low is None or high is None else f"{low:.3f} to {high:.3f}"
-        table.add_row(name, f"{score:.3f}", ends)
+        interval = "not enough data" if low is None or high is None else f"{low:.3f} to {high:.3f}"
+        table.add_row(name, f"{score:.3f}", interval)
     for network, score in (report.baselines or {}).items():
         table.add_row(f"{network} alone", f"{score:.3f}", "")
     return table
@@ -245,8 +256,8 @@ def _points_table(report: RunReport) -> Table:
     for column in ("points", *(("collateral", "fined", "paid") if money else ())):
         table.add_column(column, justify="right")
     if money:
-        table.title = "Points, and money in tokens"
-        table.caption = f"Of a pool of {_tokens(money.pool)}, the funder got {_tokens(money.refunded)} back."
+        table.title = "Points and payments (in tokens)"
+        table.caption = f"Pool: {_tokens(money.pool)}. Refunded to the funder: {_tokens(money.refunded)}."
     for node, network in report.networks.items():
         faults = [
             f"{each.faults[network]} in round {each.round}"

@@ -1,5 +1,6 @@
-"""The daemons of a local run: what each is started with, and how one knows that it is ready."""
+"""The demo's long-running services (chain, hub and nodes): their commands and readiness checks."""
 
+import json
 import os
 import shutil
 import sys
@@ -13,15 +14,15 @@ from collegium.chain.safe_web3 import Account
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from deploy.demo.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
-from deploy.demo.layout import RunLayout, write_secret
+from deploy.demo.layout import ANVIL, RunLayout, write_json, write_secret
 from deploy.demo.ports import free_ports
 from deploy.demo.supervisor import DemoError, Supervisor
 from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
-EVM_BIN = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin"
+
 READY_TIMEOUT_S = 600.0
-"""Only for what hangs: a daemon that dies is noticed at once, and on a busy machine a start takes minutes."""
+"""Generous, because a start can take minutes on a busy machine. A daemon that exits is noticed at once."""
 RPC_TIMEOUT_S = 60.0
 SECONDS_PER_BLOCK = 1
 AUDIT_EPOCH_ROWS = 16
@@ -30,42 +31,63 @@ GAS_ALLOWANCE_WEI = 1_000 * 10**18
 
 @dataclass(frozen=True)
 class HubAddresses:
-    """Where the chain and the hub's services are."""
+    """The host and ports of the chain and the hub's services."""
 
     host: Host
     chain_port: int
     api_port: int
     superlink_port: int
-    """On the hub's loopback interface only: whoever reaches it starts programs."""
-    proxy_port: int
+    """Bound to loopback only, because the SuperLink's control API can start programs."""
+    proxy_port: int | None
+    """The port of nginx. None runs no proxy, which requires the nodes to be on the hub's host."""
 
     @classmethod
-    def free(cls, host: Host = THIS_MACHINE) -> "HubAddresses":
-        """On ports that nothing listens at now."""
-        return cls(host, *free_ports(4))
+    def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
+        """Choose free ports, including one for nginx if ``proxy`` is set."""
+        chain, api, superlink, proxy_port = free_ports(4)
+        return cls(host, chain, api, superlink, proxy_port if proxy else None)
+
+    @classmethod
+    def load(cls, file: Path) -> "HubAddresses":
+        """Read the ports that ``save`` wrote; the result is on this machine and has no proxy."""
+        return cls(THIS_MACHINE, **json.loads(file.read_bytes()), proxy_port=None)
+
+    def save(self, file: Path) -> None:
+        """Write the ports of the chain, the API and the SuperLink."""
+        write_json(file, {name: getattr(self, name) for name in ("chain_port", "api_port", "superlink_port")})
 
     @property
     def rpc_url(self) -> str:
+        """The chain's JSON-RPC endpoint."""
         return f"http://{self.host.address}:{self.chain_port}"
 
     @property
     def hub_url(self) -> str:
+        """The URL of the REST API and the dashboard."""
         return f"http://{self.host.address}:{self.api_port}"
 
     @property
-    def proxy(self) -> str:
-        """Where nodes reach the SuperLink."""
-        return f"{self.host.address}:{self.proxy_port}"
+    def superlink_url(self) -> str:
+        """Where nodes reach the SuperLink: through the proxy if there is one, otherwise directly."""
+        if self.proxy_port is None:
+            return f"https://{LOOPBACK_ADDRESS}:{self.superlink_port}"
+        return f"https://{self.host.address}:{self.proxy_port}"
 
 
 def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
-    """Anvil with a block a second, its state saved every second."""
-    # An Anvil that was killed leaves them.
+    """Start Anvil with one block per second. It loads its saved state, if any, and saves it every second.
+
+    Args:
+        supervisor: Runs the process.
+        layout: The run's paths.
+        hub: Where to listen.
+    """
+    # A killed Anvil leaves its cache behind.
     shutil.rmtree(layout.chain_history, ignore_errors=True)
     supervisor.start(
         "chain",
         [
-            EVM_BIN / "anvil",
+            ANVIL,
             *("--host", hub.host.address, "--port", str(hub.chain_port)),
             *("--block-time", str(SECONDS_PER_BLOCK)),
             *("--state", layout.chain_state, "--state-interval", "1"),
@@ -79,20 +101,30 @@ def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) ->
 
 
 def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, session: Client) -> None:
-    """The parts one by one, so that each has its log, and the death of one ends the run."""
+    """Start the hub's components and wait until they are ready.
+
+    Each is a separate daemon, so that it has its own log and its exit ends the run.
+
+    Args:
+        supervisor: Runs the processes.
+        layout: The run's paths.
+        hub: Where the components listen; the proxy is started only if it has a port.
+        session: A client for polling the API's readiness.
+    """
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
-    for part in ("api", "worker", "superlink", "proxy"):
-        # nginx writes over its environment, by which a killed launcher's other processes are found and ended.
-        bound = ("setpriv", "--pdeathsig", "TERM") if part == "proxy" else ()
+    for component in ("api", "worker", "superlink", *(() if hub.proxy_port is None else ("proxy",))):
+        # nginx overwrites its environment, so the process tree's watchdog cannot find it if the demo is
+        # killed.
+        prefix = ("setpriv", "--pdeathsig", "TERM") if component == "proxy" else ()
         supervisor.launch(
-            part,
-            [*bound, BIN / "collegium", "hub", "start", "--only", part],
+            component,
+            [*prefix, BIN / "collegium", "hub", "start", "--only", component],
             environment=hub_environment(layout) | journal,
             host=hub.host,
         )
     supervisor.wait_for(
         lambda: (
-            hub.host.accepts_connections(hub.proxy_port)
+            (hub.proxy_port is None or hub.host.accepts_connections(hub.proxy_port))
             and hub.host.accepts_connections(hub.superlink_port, LOOPBACK_ADDRESS)
             and _is_ready(session)
         ),
@@ -102,7 +134,15 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
 
 
 def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: int) -> None:
-    """Until the worker has registered them: a node that comes earlier is refused, and waits long."""
+    """Wait until the worker has registered the nodes' Flower keys at the SuperLink.
+
+    A node that connects earlier is rejected, and backs off for a long time.
+
+    Args:
+        supervisor: Watches the daemons while waiting.
+        layout: The run's paths.
+        networks: The number of keys to expect.
+    """
     registered = layout.hub / "superlink" / "nodes"
     supervisor.wait_for(
         lambda: len(list(registered.glob("[!.]*"))) == networks, "the nodes' Flower keys", READY_TIMEOUT_S
@@ -112,13 +152,21 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: in
 def start_nodes(
     supervisor: Supervisor, layout: RunLayout, network_names: Sequence[str], hosts: Hosts
 ) -> None:
-    """For each network its signer, its SuperNode and, where it is deployed, its server."""
+    """Start each network's node (signer, SuperNode and, if deployed, NVFlare server) and wait until all are
+    ready.
+
+    Args:
+        supervisor: Runs the processes.
+        layout: The run's paths.
+        network_names: The networks to start.
+        hosts: Where they run.
+    """
     settings = {name: NodeConfig.load(layout.node_settings(name)) for name in network_names}
     for name, config in settings.items():
         command: list[str | Path] = [BIN / "collegium", "node", "start", "--config", config.file]
         supervisor.launch(f"node-{name}", command, host=hosts.network(name))
     supervisor.wait_for(
-        # The API of a SuperNode is for its own host alone.
+        # A SuperNode's API listens only on loopback.
         lambda: all(
             layout.signer_socket(name).is_socket()
             and hosts.network(name).accepts_connections(config.supernode_port, LOOPBACK_ADDRESS)
@@ -130,7 +178,7 @@ def start_nodes(
 
 
 def common_environment() -> dict[str, str]:
-    """What every process of a local run inherits: nothing phones home, nothing asks a model hub."""
+    """Return the environment of all the demo's processes: no telemetry, and no access to model hubs."""
     return dict(os.environ) | {
         "PATH": f"{BIN}{os.pathsep}{os.environ.get('PATH', '')}",
         "FLWR_TELEMETRY_ENABLED": "0",
@@ -144,16 +192,16 @@ def common_environment() -> dict[str, str]:
 
 
 def hub_init_options(hub: HubAddresses) -> list[str]:
-    """What ``collegium hub init`` is told of a local run."""
+    """Return the options of ``collegium hub init`` for a demo run."""
     settings = {
-        # The API is reached past the proxy too, over plain http.
+        # Production mode would not allow direct access to the API over plain HTTP.
         "mode": "development",
         "host": hub.host.address,
         "port": hub.api_port,
         "proxy_host": hub.host.address,
-        "proxy_port": hub.proxy_port,
+        **({} if hub.proxy_port is None else {"proxy_port": hub.proxy_port}),
         "superlink_port": hub.superlink_port,
-        # A run is short: its audit log is anchored on chain while it lasts.
+        # Short epochs, so that the audit log is anchored on chain before the run ends.
         "audit_epoch_minutes": 1,
         "audit_epoch_rows": AUDIT_EPOCH_ROWS,
     }
@@ -162,12 +210,12 @@ def hub_init_options(hub: HubAddresses) -> list[str]:
 
 
 def hub_environment(layout: RunLayout) -> dict[str, str]:
-    """By what the hub's processes and commands find their settings."""
+    """Return the environment variable that points the hub's processes and commands to its settings."""
     return {"COLLEGIUM_CONFIG": str(layout.hub_settings)}
 
 
 def create_account(key_file: Path) -> str:
-    """Write a new key; its address."""
+    """Create an account, write its private key to ``key_file``, and return its address."""
     account = Account.create()
     key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_secret(key_file, "0x" + bytes(account.key).hex())
@@ -175,7 +223,7 @@ def create_account(key_file: Path) -> str:
 
 
 def fund_gas(rpc_url: str, address: str) -> None:
-    """Give an account of the local chain some of its currency (a method of Anvil's)."""
+    """Give an account native currency to pay for gas, using Anvil's ``anvil_setBalance``."""
     _rpc(rpc_url, "anvil_setBalance", [address, hex(GAS_ALLOWANCE_WEI)])
 
 

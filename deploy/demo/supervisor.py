@@ -1,13 +1,15 @@
-"""Starts daemons, waits until each is ready, notices when one dies, and stops them all.
+"""Starting, watching and stopping the demo's daemons.
 
-Each daemon has its own log. Children of children are the process tree's matter
-(``collegium.system.processes``): every daemon is started inside the launcher's tree.
+Each daemon has its own log, and none is restarted. The daemons' descendants are cleaned up by the demo's
+``ProcessTree`` (``collegium.system.processes``).
 """
 
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
 from deploy.demo.hosts import THIS_MACHINE, Host
 
@@ -16,16 +18,28 @@ STOP_GRACE_S = 10.0
 TAIL_LINES = 15
 
 
-class DemoError(Exception):
-    """The launcher cannot go on; the message says why."""
+class DemoError(CommandError):
+    """The demo cannot continue."""
+
+
+class DemoTimeoutError(DemoError):
+    """A step of the demo did not finish in time."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
 class DaemonExitedError(DemoError):
-    """A daemon ended that should run; the message names it and shows the end of its log."""
+    """A daemon exited unexpectedly; the message names it and includes the end of its log."""
 
 
 class Supervisor:
-    """The daemons of one launcher, in the order they were started."""
+    """The daemons of one demo run.
+
+    Args:
+        log_folder: Receives one log file per daemon.
+        environment: The base environment of every daemon.
+    """
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         self._log_folder = log_folder
@@ -42,11 +56,19 @@ class Supervisor:
         environment: Mapping[str, str] | None = None,
         host: Host = THIS_MACHINE,
     ) -> None:
-        """Start a daemon and wait until ``ready()``.
+        """Start a daemon and wait until it is ready.
+
+        Args:
+            name: Names the log file, and the daemon in error messages.
+            command: The command line.
+            ready: Polled until it returns True.
+            timeout_s: How long to wait for that.
+            environment: Variables to add to the base environment.
+            host: Where to run it.
 
         Raises:
-            DaemonExitedError: it, or another daemon, ended meanwhile.
-            LauncherError: it was not ready in time.
+            DaemonExitedError: This or another daemon exited while waiting.
+            DemoTimeoutError: The daemon was not ready in time.
         """
         self.launch(name, command, environment=environment, host=host)
         self.wait_for(ready, f"{name} to be ready", timeout_s)
@@ -59,7 +81,14 @@ class Supervisor:
         environment: Mapping[str, str] | None = None,
         host: Host = THIS_MACHINE,
     ) -> None:
-        """Start a daemon without waiting for it."""
+        """Start a daemon without waiting for it.
+
+        Args:
+            name: Names the log file, and the daemon in error messages.
+            command: The command line.
+            environment: Variables to add to the base environment.
+            host: Where to run it.
+        """
         program = Program(
             name,
             host.command(command),
@@ -73,36 +102,44 @@ class Supervisor:
     def wait_for(
         self, condition: Callable[[], bool], description: str, timeout_s: float, *, poll_s: float = POLL_S
     ) -> None:
-        """Wait until a condition holds while every daemon lives.
+        """Poll a condition until it holds, checking that all daemons are still running.
+
+        Args:
+            condition: Returns True when the wait is over.
+            description: Completes "waiting for ..." in the error message.
+            timeout_s: How long to wait.
+            poll_s: The interval between polls.
 
         Raises:
-            DaemonExitedError: a daemon ended meanwhile.
-            LauncherError: the condition did not hold in time.
+            DaemonExitedError: A daemon exited while waiting.
+            DemoTimeoutError: The condition did not hold in time.
         """
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             self.check()
             if time.monotonic() > deadline_s:
-                raise DemoError(f"waited {timeout_s:.0f} s in vain for {description}")
+                raise DemoTimeoutError(
+                    f"timed out after {timeout_s:.0f} s waiting for {description}; see {self._log_folder}"
+                )
             time.sleep(poll_s)
 
     def check(self) -> None:
-        """Raise ``DaemonExitedError`` if a daemon has ended."""
+        """Raise ``DaemonExitedError`` if a daemon has exited."""
         for daemon in self._daemons:
             exit_code = daemon.process.poll()
             if exit_code is not None:
                 log_file = self._log_file(daemon.program.name)
                 raise DaemonExitedError(
-                    f"{daemon.program.name} ended with exit code {exit_code}; the end of {log_file}:\n"
+                    f"{daemon.program.name} exited with code {exit_code}; last lines of {log_file}:\n"
                     + tail(log_file)
                 )
 
     def processes(self) -> Mapping[str, int]:
-        """Name → process id of every daemon."""
+        """Return each daemon's process id, by name."""
         return {daemon.program.name: daemon.process.pid for daemon in self._daemons}
 
     def stop(self) -> None:
-        """Stop all daemons, the last started first: ask, wait, then kill."""
+        """Stop all daemons in reverse order: SIGTERM, then SIGKILL after a grace period."""
         stop_children(self._daemons[::-1])
         self._daemons.clear()
 
@@ -111,5 +148,5 @@ class Supervisor:
 
 
 def tail(log_file: Path, lines: int = TAIL_LINES) -> str:
-    """The last lines of a log."""
+    """Return the last lines of a log file."""
     return "\n".join(log_file.read_text(errors="replace").splitlines()[-lines:])

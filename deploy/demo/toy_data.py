@@ -1,7 +1,6 @@
-"""Records that a tiny random Llama learns in a few steps: the last letter of the text gives the label.
+"""A toy data set that a tiny random Llama learns in a few steps: the text's last letter determines the label.
 
-The same files as ``icd10.py`` writes: ``NETWORK/HOSPITAL/{train,heldout}.jsonl`` and ``test.jsonl``. Like
-the networks of the demo, each network has a favourite label that makes up most of its records.
+The files are laid out as in ``icd10.py``, and most of a network's training records have the same label.
 """
 
 import json
@@ -14,7 +13,7 @@ _LETTER_OF_LABEL = dict(zip(LABELS, "wxyz", strict=True))
 _FILLER = "mnop"
 _FILLER_LETTERS = 5
 _LABEL_LETTERS = 15
-"""With a single one, ten steps learn little but the favourite label, and voters refuse honest proposals."""
+"""With only one, ten steps learn little beyond the majority label, and voters reject honest proposals."""
 _FAVOURITE_SHARE = 0.7
 _TRAIN_RECORDS = 96
 _HELDOUT_RECORDS = 24
@@ -22,7 +21,14 @@ _TEST_RECORDS = 40
 
 
 def build(seed: int, folder: Path, network_names: Sequence[str], hospitals_per_network: int) -> None:
-    """Write the records of every hospital and the test records below ``folder``."""
+    """Write every hospital's records and the test set.
+
+    Args:
+        seed: Seeds the generator.
+        folder: Receives the files.
+        network_names: The networks' names.
+        hospitals_per_network: The number of hospitals in each network.
+    """
     generator = random.Random(seed)
     for index, network in enumerate(network_names):
         favourite = LABELS[index % len(LABELS)]
@@ -30,7 +36,7 @@ def build(seed: int, folder: Path, network_names: Sequence[str], hospitals_per_n
             site = folder / network / f"hospital-{hospital}"
             site.mkdir(parents=True)
             _write(site / "train.jsonl", [_record(generator, favourite) for _ in range(_TRAIN_RECORDS)])
-            # Every label in turn, so that no stratum is missing where the scores are taken.
+            # Balanced, so that voters score every label.
             _write(site / "heldout.jsonl", _balanced(generator, _HELDOUT_RECORDS))
     _write(folder / "test.jsonl", _balanced(generator, _TEST_RECORDS))
 

@@ -1,4 +1,4 @@
-"""The money of a local run that has some: a funder with test tokens pays the pool and the collaterals."""
+"""The treasury for ``--money``: a funder pays the reward pool and the collaterals in test tokens."""
 
 from collections.abc import Mapping, Sequence
 
@@ -14,7 +14,7 @@ from deploy.demo.supervisor import DemoError, Supervisor
 
 
 def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
-    """Make the funder's account; the options of ``hub init`` for a treasury and its test tokens."""
+    """Create the funder's account, and return the ``hub init`` options that deploy a treasury and a test token."""
     funder = create_account(layout.funder_key)
     fund_gas(hub.rpc_url, funder)
     return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]
@@ -23,7 +23,15 @@ def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
 def fund_task(
     commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
 ) -> None:
-    """Fund the task, then pay the collaterals: with these the rounds begin, and the pool is closed."""
+    """Pay the reward pool, then the collaterals. The order matters: deposits start the task and close the pool.
+
+    Args:
+        commands: Runs ``collegium treasury``.
+        layout: The run's paths.
+        hub: Provides the chain's URL.
+        task: The task's number.
+        nodes: The nodes to deposit collateral for.
+    """
     deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
     for payment in (["fund", "--amount", str(POOL)], deposit):
         commands.run(
@@ -38,10 +46,15 @@ def fund_task(
 
 
 def wait_for_payout(supervisor: Supervisor, hub: Client, task: int) -> MoneyReport:
-    """Wait until the hub has had the pool and the collaterals of an ended task paid out.
+    """Wait until a finished task's pool and collaterals have been paid out, and return the amounts.
+
+    Args:
+        supervisor: Watches the daemons while waiting.
+        hub: A client of the hub, which triggers the payments.
+        task: The task's number.
 
     Raises:
-        LauncherError: that did not happen in time.
+        DemoError: The task has no treasury, or the payout timed out.
     """
     nodes = list(hub.nodes())
 
