@@ -55,6 +55,15 @@ $(VENV)/.ready: pyproject.toml constraints.txt
 setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.ready \
   $(OIDC_PROVIDER)/node_modules/.ready ## install everything: .venv and three node_modules
 
+# Installs those of the Debian packages $(1) that are missing.
+require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
+
+TEST_PACKAGES := acl chromium iproute2 nginx-light pgbouncer postgresql systemd
+
+.PHONY: test-deps
+test-deps: s3-server ## install the programs without which some tests are skipped (Debian, as root; MinIO needs micromamba)
+	$(call require_packages,$(TEST_PACKAGES))
+
 .PHONY: s3-server
 s3-server: ## install MinIO into var/s3 for the tests of S3, with micromamba; without it they are skipped
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
@@ -119,9 +128,6 @@ test-faults-under-load: setup ## a round while 20 other processes for each core 
 .PHONY: test-network
 test-network: setup ## the whole on hosts of their own (network namespaces, as root), cables cut while a task runs
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
-
-# Installs those of the Debian packages $(1) that are missing.
-require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
 
 DEPLOY_PACKAGES := acl iproute2 nginx-light postgresql python3-venv
 

@@ -3,7 +3,7 @@
 import gc
 import os
 import ssl
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Generator, Iterator
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -58,6 +58,23 @@ def _authorities_read_once() -> Iterator[None]:
         yield
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Turn skips into failures if `COLLEGIUM_NO_SKIPS` is set, as it is in CI."""
+    report = yield
+    if report.skipped and not hasattr(report, "wasxfail") and os.environ.get("COLLEGIUM_NO_SKIPS"):
+        report.outcome = "failed"
+        report.longrepr = f"COLLEGIUM_NO_SKIPS is set, but the test was skipped: {report.longrepr}"
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say how to enable the skipped tests, which `-ra` lists with their reasons."""
+    if skipped := terminalreporter.stats.get("skipped"):
+        terminalreporter.section(f"{len(skipped)} tests skipped")
+        terminalreporter.write_line("To install their system packages and run them: sudo make test-deps test")
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave each case above the records one database, in turns; ``make check-deep`` runs it on each."""
     if os.environ.get("COLLEGIUM_DEEP") == "1":
@@ -100,8 +117,6 @@ def postgresql() -> Iterator["PostgresqlServer"]:
         running = running_postgresql()
         server = running.__enter__()
     except PostgresqlMissing as error:
-        if os.environ.get("COLLEGIUM_NO_SKIPS"):
-            raise
         pytest.skip(str(error))
     yield server
     running.__exit__(None, None, None)
@@ -112,8 +127,8 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
     """An S3 server for the session. Without one the test is skipped, or fails where nothing may be."""
     from tests.support.s3 import PROGRAM, running_s3
 
-    if PROGRAM is None and not os.environ.get("COLLEGIUM_NO_SKIPS"):
-        pytest.skip("there is no S3 server: `make s3-server` installs one")
+    if PROGRAM is None:
+        pytest.skip("MinIO is not installed")
     with running_s3(tmp_path_factory.mktemp("s3")) as server:
         yield server
 
@@ -155,8 +170,6 @@ def namespaces() -> None:
     from tests.support.network_hosts import why_impossible
 
     if (reason := why_impossible()) is not None:
-        if os.environ.get("COLLEGIUM_NO_SKIPS"):
-            pytest.fail(reason)
         pytest.skip(reason)
 
 

@@ -1,6 +1,5 @@
 """Browser fixtures: one Chromium per test module."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
@@ -11,8 +10,7 @@ from tests.browser.chromium import CHROMIUM, Tabs, running_chromium
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    # With COLLEGIUM_NO_SKIPS, a missing browser is a setup error and must fail.
-    if CHROMIUM is None and "COLLEGIUM_NO_SKIPS" not in os.environ:
+    if CHROMIUM is None:
         pytest.skip("Chromium is not installed (Debian's package chromium)")
     with running_chromium() as running:
         yield running

@@ -87,8 +87,8 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
 @pytest.fixture
 def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
     """An empty database behind PgBouncer, which has two connections and hands them out by transaction."""
-    if not PGBOUNCER.exists() and not os.environ.get("COLLEGIUM_NO_SKIPS"):
-        pytest.skip("install Debian's package pgbouncer")
+    if not PGBOUNCER.exists():
+        pytest.skip("PgBouncer is not installed")
     name, port, settings = postgresql.create_database(), free_ports(1)[0], postgresql.folder / "pgbouncer.ini"
     settings.write_text(
         f"[databases]\n{name} = host={postgresql.folder} user={SUPERUSER}\n"

@@ -13,6 +13,7 @@ from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.database.engine import open_engine
 from orchestrator.settings import Settings, SettingsError, build_settings, load_settings
 from tests.support.paths import REPOSITORY
+from tests.support.programs import require_program
 
 
 @pytest.fixture
@@ -75,6 +76,7 @@ def test_the_page_is_what_the_code_says() -> None:
 
 
 def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
+    require_program("systemd-analyze")
     values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
     for file, text in render_units(build_settings(values, DEFAULT_FILE), DEFAULT_FILE).items():
