@@ -110,7 +110,7 @@ def connect(whole: Consortium, folder: Path, network: str, number: int, authorit
     (other / "config.json").write_text((other / "config.json").read_text() + "\n")
     hospital.machine.run(f"chmod -R a+rX {MODEL} {OTHER_MODEL}; chmod -R go= /srv/records")
     model = MODEL if network == NETWORKS[0] else OTHER_MODEL
-    key = fingerprint_in(hospital.step("hospital", AUTHORITY=authority, MODEL=model))
+    key = fingerprint_in(hospital.step("hospital", CA_FINGERPRINT=authority, MODEL=model))
     node = Operator(whole.machines[network], network, number)
     request = f"{name}.request.zip"
     hospital.machine.copy(

@@ -82,7 +82,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
-    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], AUTHORITY=authority))
+    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], CA_FINGERPRINT=authority))
     carry(folder / "hospital" / "kit" / "request" / "hospital-1.request.zip", folder / "node")
     shell.run(PAGE["certify"], KEY=key)
     carry(folder / "node" / "hospital-1.signed.zip", folder / "hospital")
@@ -142,7 +142,7 @@ def test_only_the_proxy_is_reached_from_outside(hub: Hub, at_hub: Shell) -> None
 def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: list[Network]) -> None:
     aurora = networks[0]
     said = aurora.shell.run(PAGE["node doctor"])
-    for line in ("node: it runs", "admission", "Flower", "hospitals: all are connected: hospital-1"):
+    for line in ("node: running", "admission", "Flower", "hospitals: all are connected: hospital-1"):
         assert f"ok     {line}" in said, said
     assert "ok     server" in aurora.shell.run(PAGE["hospital doctor"])
     # As a hospital on another machine comes.

@@ -41,7 +41,7 @@ def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
     (wheel,) = dist.glob("*.whl")
     names = set(ZipFile(wheel).namelist())
     wanted = {f"orchestrator/dashboard/node_modules/{file}" for file in VENDOR_FILES.values()}
-    folders = "contracts/evm/artifacts deploy/proxy orchestrator tier_global tier_local"
+    folders = "collegium contracts/evm/artifacts deploy/proxy orchestrator tier_global tier_local"
     listed = Shell(REPOSITORY).run(f"git ls-files {folders}").split()
     wanted |= {name for name in listed if not name.endswith((".md", "package.json", "package-lock.json"))}
     assert wanted - names == set()
@@ -94,7 +94,7 @@ def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Pa
     (tmp_path / "task.json").write_text(json.dumps(spec))
     (tmp_path / "network.json").write_text(json.dumps(network))
     shell_of("node", tmp_path).run(
-        "python -m tier_local check --network network.json --spec task.json --out ."
+        "collegium local network check --network network.json --spec task.json --out ."
     )
     (found,) = json.loads((tmp_path / "checks.json").read_text())
     assert found["state"] == "failed"
