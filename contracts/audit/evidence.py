@@ -1,7 +1,7 @@
 """Writer for evidence bundles: a zip file with a task's artifacts and the hub's audit log.
 
 Entries are not compressed, so a reader never has to unpack more bytes than the file has. The bundle contains
-no chain data: verifiers query an RPC endpoint of their own (ADR 0066).
+no chain data: verifiers query an RPC endpoint of their own (ADR 0045).
 """
 
 import io
