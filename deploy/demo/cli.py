@@ -1,151 +1,290 @@
-"""``python -m deploy.demo``: run the main job on this machine and stop everything again."""
+"""`collegium demo`: run a whole consortium on this machine, or reopen a finished run."""
 
-import argparse
+import shlex
 import shutil
 import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from enum import StrEnum
 from pathlib import Path
 from types import FrameType
+from typing import TYPE_CHECKING, Annotated
 
-from rich.console import Console
+import typer
 
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input, exit_on_error, print_status
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
-from collegium.system.processes import ProcessTree
-from deploy.demo.custom_data import DEMO_MODEL
-from deploy.demo.layout import RunLayout
-from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
-from deploy.demo.profile import PROFILES, InnerMode
-from deploy.demo.report import print_report
-from deploy.demo.run import CustomData, DemoOptions, DemoRun
-from deploy.demo.supervisor import DemoError
+from deploy.demo.layout import ANVIL, RunLayout
+from deploy.demo.profile import PROFILES, InnerMode, Profile
 
-GRACE_S = 5.0
-EXIT_DONE, EXIT_FAILED, EXIT_USAGE = 0, 1, 2
+if TYPE_CHECKING:
+    from deploy.demo.report import RunReport
+    from deploy.demo.run import DemoHub, DemoOptions
 
+DEFAULT_FOLDER = Path("var/demo")
+_STOP_GRACE_S = 5.0
+_DATA, _VARIATIONS, _EXISTING = "Your own model and data", "Variations", "An existing run"
 
-class Stopped(BaseException):
-    """The launcher was told to stop."""
+app = typer.Typer(add_completion=False)
 
 
-def main() -> int:
-    """Parse the command line, run, report; see ``--help``."""
-    arguments = _arguments()
-    console = Console(highlight=False)
-    for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(signal_number, _raise_stopped)
-    try:
-        with _own(arguments.folder) as layout, ProcessTree.create(grace_seconds=GRACE_S) as tree:
-            tree.mark_children()
-            return _run(arguments, layout, console)
-    except (DemoError, HubError) as error:
-        console.print(f"[red]failed:[/red] {error}", markup=True, soft_wrap=True)
-        return EXIT_FAILED
-    except Stopped:
-        console.print("stopped; nothing is left running")
-        return EXIT_FAILED
+class ProfileName(StrEnum):
+    """The keys of ``PROFILES``."""
+
+    DEMO = "demo"
+    TINY = "tiny"
 
 
-def _run(arguments: argparse.Namespace, layout: RunLayout, console: Console) -> int:
-    profile = PROFILES[arguments.profile]
+class _Interrupted(BaseException):
+    """A stop signal arrived. Like ``KeyboardInterrupt``, it passes through ``except Exception``."""
+
+
+@app.command()
+@exit_on_error
+def demo(
+    folder: Annotated[
+        Path, typer.Option(help="Folder for the run's files. An earlier run in it is deleted.")
+    ] = DEFAULT_FOLDER,
+    model_cache: Annotated[Path, typer.Option(help="Folder for base models.")] = Path("var/models"),
+    profile: Annotated[
+        ProfileName, typer.Option(help="demo: SmolLM2 on ICD-10 codes. tiny: one round of a random model.")
+    ] = ProfileName.DEMO,
+    seed: Annotated[int, typer.Option(help="Seed for partitioning the data.")] = 1,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep everything running until Ctrl-C.")] = False,
+    data: Annotated[
+        Path | None,
+        typer.Option(help="A JSON, CSV or Parquet file to split among the hospitals.", rich_help_panel=_DATA),
+    ] = None,
+    column: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ROLE=NAME", help="Name a column of --data, as in prompt=Frage.", rich_help_panel=_DATA
+        ),
+    ] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(
+            help="Base model for --data: a folder, package:NAME or hub:NAME.", rich_help_panel=_DATA
+        ),
+    ] = None,
+    inner: Annotated[
+        InnerMode,
+        typer.Option(
+            help="Train in NVFlare's simulator, or in provisioned federations.", rich_help_panel=_VARIATIONS
+        ),
+    ] = InnerMode.SIMULATOR,
+    poison: Annotated[
+        bool,
+        typer.Option(
+            "--poison", help="One network poisons its updates and votes.", rich_help_panel=_VARIATIONS
+        ),
+    ] = False,
+    money: Annotated[
+        bool,
+        typer.Option(
+            "--money", help="Add a reward pool, collateral and a fine.", rich_help_panel=_VARIATIONS
+        ),
+    ] = False,
+    baselines: Annotated[
+        bool, typer.Option("--baselines", help="Also train each network alone.", rich_help_panel=_VARIATIONS)
+    ] = False,
+    proxy: Annotated[
+        bool,
+        typer.Option(
+            "--proxy", help="Connect the nodes through nginx, as in production.", rich_help_panel=_VARIATIONS
+        ),
+    ] = False,
+    reopen: Annotated[
+        bool,
+        typer.Option(
+            "--reopen",
+            help="Restart a finished run's chain and hub, and print a dashboard link.",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = False,
+    approve_task: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SPEC_DIGEST",
+            help="Approve another task at all hospitals of a run that was started with --keep.",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None,
+) -> None:
+    """Run a whole consortium on this machine: four hospital networks, a hub and a chain.
+
+    The networks fine-tune a model together. Every round is then verified, and the adapter is exported.
+    Needs a source checkout, where `make demo` installs everything and runs this command.
+    """
+    if data is None and (model or column):
+        raise bad_input("--model and --column need --data (with make: DATA=file)", "bad_usage")
+    if not ANVIL.exists():
+        raise CommandError(
+            f"the demo needs the local chain Anvil, which is not at {ANVIL}. It is installed only in a source "
+            "checkout: clone the repository and run `make demo` there",
+            code="no_anvil",
+        )
+    if approve_task is not None:
+        _approve_task(RunLayout(folder), approve_task)
+        return
+    if reopen:
+        _reopen(folder)
+        return
+
+    from deploy.demo.custom_data import DEMO_MODEL
+    from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
+    from deploy.demo.run import CustomData, DemoOptions
+
+    chosen = PROFILES[profile]
     inner_commands: dict[str, tuple[str, ...]] = {}
-    if arguments.poison:
-        inner_commands[profile.networks[-1]] = POISONING_COMMAND
-    if arguments.money:
-        # There shall be a fine to see. All are drawn, so that the network at fault is among them.
-        inner_commands[profile.networks[-2]] = BREAKING_COMMAND
-        seats = len(profile.networks)
-        profile = profile.with_terms(proposers=seats, voters=seats, notice_s=profile.terms["appeal_s"])
+    if poison:
+        inner_commands[chosen.networks[-1]] = POISONING_COMMAND
+    if money:
+        # To show a fine, one network submits a broken adapter. All networks propose, so that it is drawn.
+        inner_commands[chosen.networks[-2]] = BREAKING_COMMAND
+        seats = len(chosen.networks)
+        chosen = chosen.with_terms(proposers=seats, voters=seats, notice_s=chosen.terms["appeal_s"])
     options = DemoOptions(
-        seed=arguments.seed,
-        inner=InnerMode(arguments.inner),
-        money=arguments.money,
+        seed=seed,
+        inner=inner,
+        baselines=baselines,
+        model_cache=model_cache.resolve(),
+        custom_data=None if data is None else CustomData(data, tuple(column or ()), model or DEMO_MODEL),
+        money=money,
+        proxy=proxy,
         inner_commands=inner_commands,
-        baselines=arguments.baselines,
-        model_cache=arguments.model_cache.resolve(),
-        own=None
-        if arguments.data is None
-        else CustomData(arguments.data, tuple(arguments.column), arguments.model or DEMO_MODEL),
     )
-    job = DemoRun(profile, layout, options, console)
-    try:
-        report = job.run()
-        print_report(report, console)
-        job.say_what_to_do_next(report)
-        if arguments.keep:
-            job.say_where_the_dashboard_is()
-            console.print("everything stays up for looking around; Ctrl-C stops it")
-            with suppress(Stopped):
-                job.stay()
-    finally:
-        job.stop()
-    return EXIT_DONE if report.verified else EXIT_FAILED
+    if not _run(chosen, folder, options, keep=keep).verified:
+        raise typer.Exit(ExitCode.FAILED)
 
 
 @contextmanager
-def _own(folder: Path) -> Iterator[RunLayout]:
-    """An empty run folder that no other launcher uses meanwhile; what an earlier run left is removed."""
+def new_run_folder(folder: Path) -> Iterator[RunLayout]:
+    """Lock a folder and set it up for a new run, deleting an earlier run in it.
+
+    Raises:
+        CommandError: Another run is using the folder, or it holds files that the demo did not create.
+    """
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with folder.with_name(f".{folder.name}.lock").open("w") as lock:
-        if not try_lock(lock):
-            raise DemoError(f"another run uses {folder}; stop it or choose another folder")
+    with _lock_folder(folder):
         layout = RunLayout(folder.resolve())
-        if folder.exists() and not _is_run_folder(layout):
-            raise DemoError(
-                f"{folder} was not made by this launcher, and a run replaces its folder: remove it yourself, "
-                "or choose another folder"
+        if folder.exists() and not layout.marker.is_file() and any(folder.iterdir()):
+            raise bad_input(
+                f"{folder} was not created by the demo, which would delete it: choose another --folder, or "
+                "remove it yourself",
+                "foreign_folder",
             )
         shutil.rmtree(folder, ignore_errors=True)
         layout.make()
         yield layout
 
 
-def _is_run_folder(layout: RunLayout) -> bool:
-    return layout.marker.is_file() or not any(layout.folder.iterdir())
+def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) -> "RunReport":
+    from rich.console import Console
+
+    from deploy.demo.report import print_report, print_samples
+    from deploy.demo.run import DemoRun
+
+    with new_run_folder(folder) as layout, _managed_processes():
+        run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
+        try:
+            report = run.run()
+            results = Console(highlight=False)
+            print_report(report, results)
+            if run.samples:
+                print_samples(run.samples, results)
+            _print_summary(report, layout)
+            if keep:
+                _serve_until_interrupted(run.hub)
+        finally:
+            run.stop()
+    location = () if folder == DEFAULT_FOLDER else ("--folder", str(layout.folder))
+    typer.echo(f"To reopen the dashboard: {_format_command('demo', '--reopen', *location)}")
+    return report
 
 
-def _raise_stopped(signal_number: int, frame: FrameType | None) -> None:
-    raise Stopped
+def _reopen(folder: Path) -> None:
+    from deploy.demo.run import DemoHub
+    from deploy.demo.services import HubAddresses
+
+    layout = RunLayout(folder.resolve())
+    if not (layout.report.is_file() and layout.ports.is_file()):
+        raise bad_input(f"{folder} holds no finished run: run the demo first, or give its --folder", "no_run")
+    with _lock_folder(folder), _managed_processes():
+        hub = DemoHub(layout, HubAddresses.load(layout.ports))
+        try:
+            print_status("Restarting the chain and the hub")
+            hub.reopen()
+            _serve_until_interrupted(hub)
+        finally:
+            hub.supervisor.stop()
 
 
-def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        prog="python -m deploy.demo",
-        description="Run three federated rounds of four hospital networks on this machine.",
-    )
-    parser.add_argument("--folder", type=Path, default=Path("var/demo"), help="where everything is kept")
-    parser.add_argument("--model-cache", type=Path, default=Path("var/models"), help="converted base models")
-    parser.add_argument(
-        "--profile", choices=sorted(PROFILES), default="demo", help="real or tiny model and data"
-    )
-    parser.add_argument(
-        "--data", type=Path, help="your own records: JSON, CSV or Parquet, dealt to the hospitals"
-    )
-    parser.add_argument(
-        "--column", action="append", default=[], metavar="WHAT=NAME", help="a column of --data by its name"
-    )
-    parser.add_argument(
-        "--model",
-        help="the base model for --data: a folder, package:NAME or hub:NAME; else the demo's",
-    )
-    parser.add_argument("--seed", type=int, default=1, help="seed of the split of the data")
-    parser.add_argument(
-        "--inner",
-        choices=[str(inner) for inner in InnerMode],
-        default=str(InnerMode.SIMULATOR),
-        help="run inner rounds in NVFlare's simulator, or in federations that are deployed for the run",
-    )
-    parser.add_argument("--poison", action="store_true", help="one network attacks")
-    parser.add_argument("--money", action="store_true", help="with pool, collateral, a fault and payout")
-    parser.add_argument("--baselines", action="store_true", help="also train every network alone")
-    parser.add_argument("--keep", action="store_true", help="leave everything up at the end")
-    arguments = parser.parse_args()
-    if arguments.data is None and (arguments.model or arguments.column):
-        parser.error("a model or a column needs --data (make demo DATA=file)")
-    return arguments
+def _approve_task(layout: RunLayout, spec_digest: str) -> None:
+    from deploy.demo.hospitals import approve_at_all_hospitals
+
+    count = approve_at_all_hospitals(layout, spec_digest)
+    if not count:
+        raise bad_input(f"{layout.folder} has no hospitals: give the --folder of a run", "no_run")
+    typer.echo(f"Approved at {count} hospitals.")
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+@contextmanager
+def _lock_folder(folder: Path) -> Iterator[None]:
+    with folder.with_name(f".{folder.name}.lock").open("w") as lock:
+        if not try_lock(lock):
+            raise CommandError(
+                f"another run is using {folder}: stop it, or choose another --folder", code="folder_in_use"
+            )
+        yield
+
+
+@contextmanager
+def _managed_processes() -> Iterator[None]:
+    """Stop all descendant processes on exit, and turn stop signals and hub errors into ``CommandError``."""
+    from collegium.system.processes import ProcessTree
+
+    for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signal_number, _raise_interrupted)
+    try:
+        with ProcessTree.create(grace_seconds=_STOP_GRACE_S) as tree:
+            tree.mark_children()
+            yield
+    except HubError as error:
+        raise CommandError(str(error), code=error.code) from error
+    except _Interrupted:
+        raise CommandError("interrupted; all processes were stopped", code="interrupted") from None
+
+
+def _raise_interrupted(signal_number: int, frame: FrameType | None) -> None:
+    raise _Interrupted
+
+
+def _print_summary(report: "RunReport", layout: RunLayout) -> None:
+    if report.verified:
+        typer.echo("Verified: every round was recomputed from the chain and the artifacts.")
+    else:
+        typer.echo(f"VERIFICATION FAILED: {report.verification_error}")
+    if report.audit is not None:
+        typer.echo(
+            f"Audit log: {report.audit.rows} rows intact, {report.audit.anchored_rows} of them anchored on chain."
+        )
+    typer.echo(f"Adapter (PEFT): {report.adapter_folder}")
+    typer.echo(f"Learning curve: {layout.learning_curve}")
+    typer.echo(f"Report: {layout.report}")
+
+
+def _serve_until_interrupted(hub: "DemoHub") -> None:
+    typer.echo(f"To verify the task yourself: {_format_command(*hub.verify_arguments(1))}")
+    typer.echo(hub.sign_in_instructions())
+    with suppress(_Interrupted):
+        print_status("The chain and the hub are running. Press Ctrl-C to stop.")
+        hub.wait_forever()
+
+
+def _format_command(*arguments: str) -> str:
+    """Return a ``collegium`` command line that works without activating the virtual environment."""
+    return shlex.join([str(Path(sys.executable).with_name("collegium")), *arguments])

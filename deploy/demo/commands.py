@@ -78,7 +78,7 @@ class CommandRunner:
         secret_output: bool = False,
     ) -> Any:
         """Run a command like ``run``, with the same arguments, and parse its stdout as JSON."""
-        said = self.run(
+        output = self.run(
             name,
             command,
             timeout_s=timeout_s,
@@ -86,4 +86,4 @@ class CommandRunner:
             host=host,
             secret_output=secret_output,
         )
-        return json.loads(said)
+        return json.loads(output)

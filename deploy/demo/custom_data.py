@@ -186,7 +186,7 @@ def main() -> int:
         parser.add_argument(folder, type=Path, required=True)
     options = parser.parse_args()
     try:
-        said = prepare(
+        summary = prepare(
             options.file,
             options.column,
             options.model,
@@ -198,7 +198,7 @@ def main() -> int:
     except InnerRoundError as error:
         sys.stderr.write(f"{error}\n")
         return error.exit_code
-    sys.stdout.write(f"{said}\n")
+    sys.stdout.write(f"{summary}\n")
     return ExitCode.OK
 
 

@@ -1,14 +1,13 @@
-"""Follows the rounds of a task and shows them: phases, and how far the hospitals' long jobs are."""
+"""The demo's progress output: live bars on a terminal, plain lines otherwise."""
 
-import contextlib
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from rich import progress as rich_progress
 from rich.console import Console
-from rich.live import Live
-from rich.table import Table
 
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
@@ -18,12 +17,14 @@ from deploy.demo.supervisor import Supervisor
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
 POLL_INTERVAL_S = 0.5
-_PROGRESS_MILESTONE = 0.5
+_PLAIN_LINE_EVERY = 0.5
+"""Without a terminal, print a line each time a job completes another such fraction of its work."""
+_OPEN_PHASES = Phase.FINAL - Phase.REQUESTED
 
 
 @dataclass(frozen=True)
 class InnerProgress:
-    """How far one network's inner job is."""
+    """The progress of one network's current training or evaluation job."""
 
     network: str
     stage: str
@@ -32,138 +33,157 @@ class InnerProgress:
     unit: str
 
 
+@contextmanager
+def show_step(console: Console, description: str) -> Iterator[None]:
+    """Print a step's description; on a terminal, also show a spinner and the elapsed time until it ends."""
+    console.print(description, soft_wrap=True)
+    with _create_bars(console, rich_progress.SpinnerColumn(), rich_progress.TimeElapsedColumn()) as bars:
+        bars.add_task(description, total=None)
+        yield
+
+
 @dataclass
 class RoundWatcher:
-    """Shows the open round: live on a terminal, as plain lines elsewhere."""
+    """Shows the phases of a round and the progress of the networks' jobs."""
 
     hub: Client
     layout: RunLayout
     supervisor: Supervisor
     console: Console
-    _said: set[object] = field(default_factory=set)
-    _phase_since_unix_s: float = 0.0
+    _printed: set[object] = field(default_factory=set)
+    _phase_start_unix_s: float = 0.0
+    _bar_ids: dict[str, rich_progress.TaskID] = field(default_factory=dict)
 
     def follow(self, task: int, round_number: int, timeout_s: float) -> RoundResponse:
-        """Wait until a round is closed; give its resource.
+        """Show a round's progress until it closes, and return the closed round.
+
+        Args:
+            task: The task's number.
+            round_number: The round to follow; it need not have started.
+            timeout_s: How long to wait for it to close.
 
         Raises:
-            LauncherError: a daemon died, or the round was not closed in time.
-            HubError: the hub refuses, or does not answer.
+            DemoError: A daemon exited, or the round did not close in time.
+            HubError: The hub is unreachable or rejected a request.
         """
         latest: RoundResponse | None = None
+        columns = ("{task.description}", rich_progress.BarColumn(), "{task.fields[status]}")
+        self._bar_ids.clear()
+        with _create_bars(self.console, *columns, rich_progress.TimeElapsedColumn()) as bars:
+            round_bar = bars.add_task(f"Round {round_number}", total=_OPEN_PHASES, status="waiting")
 
-        with Live(console=self.console, transient=True, auto_refresh=False) as live:
-
-            def closed() -> bool:
+            def is_closed() -> bool:
                 nonlocal latest
                 latest = self.hub.round(task, round_number)
                 if latest is None:
                     return False
-                self._show(latest, live)
+                bars.update(round_bar, completed=latest.phase - Phase.REQUESTED, status=latest.phase.label)
+                self._show(latest, bars)
                 return latest.phase.closed
 
             self.supervisor.wait_for(
-                closed, f"round {round_number} to close", timeout_s, poll_s=POLL_INTERVAL_S
+                is_closed, f"round {round_number} to close", timeout_s, poll_s=POLL_INTERVAL_S
             )
         assert latest is not None
         return latest
 
-    def _show(self, resource: RoundResponse, live: Live) -> None:
+    def _show(self, resource: RoundResponse, bars: rich_progress.Progress) -> None:
         number, phase = resource.round, resource.phase.label
-        if self._first_time((number, phase)):
-            self._phase_since_unix_s = time.time()
-            self.console.print(f"round {number}: [bold]{phase}[/bold]{describe_phase(resource)}")
-        progress = read_inner_progress(self.layout, self._phase_since_unix_s)
-        if self.console.is_terminal:
-            live.update(_progress_table(progress), refresh=True)
-            return
-        for job in progress:
-            share = job.done / job.total if job.total else 0.0
-            reached = share // _PROGRESS_MILESTONE * _PROGRESS_MILESTONE
-            if reached and self._first_time((number, phase, job.network, job.stage, reached)):
-                self.console.print(f"  {job.network}: {job.stage} {job.done} of {job.total} {job.unit}")
+        if self._is_new((number, phase)):
+            self._phase_start_unix_s = time.time()
+            while self._bar_ids:
+                bars.remove_task(self._bar_ids.popitem()[1])
+            details = describe_phase(resource)
+            self.console.print(
+                f"Round {number}: [bold]{phase}[/bold]{f' ({details})' if details else ''}", soft_wrap=True
+            )
+        for job in read_inner_progress(self.layout, self._phase_start_unix_s):
+            status = f"{job.stage} {job.done}/{job.total} {job.unit}"
+            if self.console.is_terminal:
+                if job.network not in self._bar_ids:
+                    self._bar_ids[job.network] = bars.add_task(f"  {job.network}", status=status)
+                bars.update(
+                    self._bar_ids[job.network], completed=job.done, total=job.total or 1, status=status
+                )
+                continue
+            milestone = job.done / job.total // _PLAIN_LINE_EVERY if job.total else 0
+            if milestone and self._is_new((number, phase, job.network, job.stage, milestone)):
+                self.console.print(f"  {job.network}: {status}")
 
-    def _first_time(self, what: object) -> bool:
-        first = what not in self._said
-        self._said.add(what)
-        return first
+    def _is_new(self, key: object) -> bool:
+        is_new = key not in self._printed
+        self._printed.add(key)
+        return is_new
 
 
 def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerProgress]:
-    """The newest inner job of every network that was at work after ``since_unix_s``."""
+    """Return the progress of each network's latest job, ignoring jobs idle since ``since_unix_s``."""
     jobs = []
     for folder in sorted(layout.network("").iterdir()):
-        # In a deployed federation only the hospitals know how far they are.
-        written = _written(layout.federation(folder.name).glob(f"*/{PROGRESS_FILE}"), since_unix_s)
-        if not written:
-            written = _written((folder / "state").rglob(PROGRESS_FILE), since_unix_s)[-1:]
-        if written:
-            jobs.append(_sum_of(folder.name, written))
+        # In a deployed federation, only the hospitals know their progress.
+        parts = _read_recent(layout.federation(folder.name).glob(f"*/{PROGRESS_FILE}"), since_unix_s)
+        if not parts:
+            parts = _read_recent((folder / "state").rglob(PROGRESS_FILE), since_unix_s)[-1:]
+        if parts:
+            jobs.append(_combine(folder.name, parts))
     return jobs
 
 
-def _written(files: Iterable[Path], since_unix_s: float) -> list[Progress]:
-    """What the files say that were written since, the newest last; a job may take its own away meanwhile."""
+def describe_phase(resource: RoundResponse) -> str:
+    """Return details about a round's current phase, or an empty string if there are none."""
+    match resource.phase:
+        case Phase.TRAINING:
+            return f"{len(resource.proposers)} proposers"
+        case Phase.COMMITTING:
+            return f"voters score {len(resource.proposals)} proposals"
+        case Phase.ATTESTING:
+            accepted = sum(proposal.accepted for proposal in resource.proposals)
+            return f"{accepted} of {len(resource.proposals)} proposals accepted"
+        case Phase.FINAL if resource.aggregate_digest:
+            return f"new adapter {resource.aggregate_digest[:18]}…"
+        case Phase.REJECTED:
+            reason = (
+                "the aggregate is worse than the parent"
+                if resource.attestations
+                else "most proposals were refused"
+            )
+            return f"{reason}, so the parent is kept; {_format_counts(resource)}"
+        case Phase.ABORTED:
+            return f"no quorum, so the round is repeated; {_format_counts(resource)}"
+    return ""
+
+
+def _create_bars(console: Console, *columns: str | rich_progress.ProgressColumn) -> rich_progress.Progress:
+    # Refresh slowly: the hospitals need the CPU.
+    return rich_progress.Progress(
+        *columns, console=console, transient=True, refresh_per_second=4, disable=not console.is_terminal
+    )
+
+
+def _read_recent(files: Iterable[Path], since_unix_s: float) -> list[Progress]:
+    """Parse the files modified since then, oldest first. A job may delete its file at any moment."""
     found = []
     for file in files:
-        with contextlib.suppress(FileNotFoundError):
-            written_unix_s = file.stat().st_mtime
-            if written_unix_s >= since_unix_s:
-                found.append((written_unix_s, file.read_bytes()))
+        with suppress(FileNotFoundError):
+            modified_unix_s = file.stat().st_mtime
+            if modified_unix_s >= since_unix_s:
+                found.append((modified_unix_s, file.read_bytes()))
     return [Progress.model_validate_json(data) for _, data in sorted(found)]
 
 
-def _sum_of(network: str, parts: Sequence[Progress]) -> InnerProgress:
-    # The slowest say what the job is doing.
+def _combine(network: str, parts: Sequence[Progress]) -> InnerProgress:
+    """Sum the progress of the hospitals that are in the earliest stage."""
     stage = min((part.stage for part in parts), key=list(Stage).index)
     slowest = [part for part in parts if part.stage is stage]
     done, total = sum(part.done for part in slowest), sum(part.total for part in slowest)
     return InnerProgress(network, stage, done, total, parts[0].unit)
 
 
-def describe_phase(resource: RoundResponse) -> str:
-    """What there is to say of a round beside its phase."""
-    match resource.phase:
-        case Phase.TRAINING:
-            return f" by {len(resource.proposers)} proposers until all have proposed"
-        case Phase.COMMITTING:
-            return f": {len(resource.proposals)} proposals to score"
-        case Phase.ATTESTING:
-            accepted = sum(proposal.accepted for proposal in resource.proposals)
-            return f": {accepted} of {len(resource.proposals)} proposals accepted"
-        case Phase.FINAL if resource.aggregate_digest:
-            return f": next parent {resource.aggregate_digest[:18]}…"
-        case Phase.REJECTED:
-            why = (
-                "the aggregate is worse than the parent"
-                if resource.attestations
-                else "most proposals were refused"
-            )
-            return f": {why} ({_counts(resource)}); the parent is kept"
-        case Phase.ABORTED:
-            return f": no quorum ({_counts(resource)}); it is played again"
-    return ""
-
-
-def _counts(resource: RoundResponse) -> str:
-    votes = resource.votes
-    came_in = {
+def _format_counts(resource: RoundResponse) -> str:
+    counts = {
         "proposals": len(resource.proposals),
-        "commits": sum(vote.committed for vote in votes),
-        "reveals": sum(vote.revealed for vote in votes),
+        "commits": sum(vote.committed for vote in resource.votes),
+        "reveals": sum(vote.revealed for vote in resource.votes),
         "attestations": len(resource.attestations),
     }
-    return ", ".join(f"{count} {what}" for what, count in came_in.items())
-
-
-def _progress_table(progress: list[InnerProgress]) -> Table:
-    table = Table.grid(padding=(0, 2))
-    for job in progress:
-        filled = round(20 * job.done / job.total) if job.total else 0
-        table.add_row(
-            f"  {job.network}",
-            job.stage,
-            "━" * filled + "╌" * (20 - filled),
-            f"{job.done}/{job.total} {job.unit}",
-        )
-    return table
+    return ", ".join(f"{count} {name}" for name, count in counts.items())

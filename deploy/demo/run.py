@@ -1,9 +1,11 @@
-"""The main job of a local run, from an empty folder to the report; reads top to bottom."""
+"""One run of the demo, from an empty folder to the report. ``DemoRun.run`` lists the steps."""
 
+import shlex
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -11,7 +13,6 @@ from typing import Any
 
 from rich.console import Console
 
-from collegium.cli.output import CommandError
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.deployment import Deployment
@@ -31,9 +32,10 @@ from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout, write_json
+from deploy.demo.learning_curve import plot_learning_curve
 from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, build_node_options
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, InnerMode, Profile
-from deploy.demo.progress import RoundWatcher
+from deploy.demo.progress import RoundWatcher, show_step
 from deploy.demo.report import (
     AuditReport,
     MoneyReport,
@@ -41,7 +43,6 @@ from deploy.demo.report import (
     TestSetReport,
     build_round_report,
     build_test_set_report,
-    print_samples,
 )
 from deploy.demo.services import (
     BIN,
@@ -58,6 +59,7 @@ from deploy.demo.services import (
 )
 from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.demo.treasury import create_funder, fund_task, wait_for_payout
+from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import find_nginx
 from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
@@ -65,53 +67,120 @@ from tier_local.training.records import HELDOUT_FILE, count_lines
 COMMAND_TIMEOUT_S = 120.0
 INIT_ADAPTER_TIMEOUT_S = 600.0
 MODEL_TIMEOUT_S = 3_600.0
-"""A base model may come from a hub first."""
-MAY_ASK_A_HUB = {"HF_HUB_OFFLINE": "0", "TRANSFORMERS_OFFLINE": "0"}
-"""For the commands that take a base model; all others of a run are offline."""
-SHOWN_ANSWERS = 3
+"""Long enough to download a base model."""
+ONLINE_ENVIRONMENT = {"HF_HUB_OFFLINE": "0", "TRANSFORMERS_OFFLINE": "0"}
+"""For the commands that fetch the base model. All other processes run offline."""
+NUM_SAMPLES = 3
+"""Sample completions to show after a run on custom data."""
 
 
 @dataclass(frozen=True)
 class CustomData:
-    """People's own records and base model instead of the profile's."""
+    """The user's data file and base model, which replace the profile's."""
 
     file: Path
     columns: tuple[str, ...]
-    """WHAT=NAME, as ``collegium local data check --column`` takes them."""
+    """Column mappings, as for ``collegium local data check --column``."""
     model: str
 
 
 @dataclass(frozen=True)
 class DemoOptions:
-    """What the person who starts a run chooses."""
+    """The user's choices for a run; see ``collegium demo --help``."""
 
     seed: int
     inner: InnerMode
     baselines: bool
     model_cache: Path
-    own: CustomData | None = None
+    custom_data: CustomData | None = None
     money: bool = False
+    proxy: bool = False
     inner_commands: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Network → what it runs in place of the inner tier, for those that do not behave."""
+    """Commands that replace the inner tier of misbehaving networks, by network name."""
 
 
-@dataclass
-class Stopwatch:
-    """Seconds of each named part of the run."""
+class DemoHub:
+    """The chain and the hub of a run, and the supervisor that its other daemons share.
 
-    seconds: dict[str, float] = field(default_factory=dict)
+    Args:
+        layout: The run's paths.
+        addresses: Where the chain and the hub listen.
+    """
 
-    def time(self, part: str, work: Callable[[], Any]) -> Any:
-        """Do the work and note how long it took."""
-        start_s = time.monotonic()
-        try:
-            return work()
-        finally:
-            self.seconds[part] = round(time.monotonic() - start_s, 2)
+    def __init__(self, layout: RunLayout, addresses: HubAddresses) -> None:
+        self.layout = layout
+        self.addresses = addresses
+        self.commands = CommandRunner(layout.logs, common_environment())
+        self.supervisor = Supervisor(layout.logs, common_environment())
+
+    @cached_property
+    def client(self) -> Client:
+        """A client with the admin's token, which exists once the hub is initialised."""
+        return Client(self.addresses.hub_url, (self.layout.tokens / "admin").read_text().strip())
+
+    def reopen(self) -> None:
+        """Restart the chain and the hub from the state that a finished run saved.
+
+        Raises:
+            DemoError: One of the run's ports is taken, or a daemon does not start.
+        """
+        addresses = self.addresses
+        for port in (addresses.chain_port, addresses.api_port, addresses.superlink_port):
+            if is_port_in_use((addresses.host.address, port)):
+                raise DemoError(
+                    f"this run needs port {port}, which is in use: stop the program that holds it"
+                )
+        start_chain(self.supervisor, self.layout, addresses)
+        start_hub(self.supervisor, self.layout, addresses, self.client)
+
+    def run_command(self, *arguments: str, secret_output: bool = False) -> Any:
+        """Run a ``collegium`` command with the hub's settings, and return the ``data`` of its JSON result."""
+        envelope = self.commands.run_json(
+            "collegium-" + arguments[0],
+            [BIN / "collegium", *arguments, "--json"],
+            timeout_s=COMMAND_TIMEOUT_S,
+            environment=hub_environment(self.layout),
+            host=self.addresses.host,
+            secret_output=secret_output,
+        )
+        return envelope["data"]
+
+    def verify_arguments(self, task: int) -> list[str]:
+        """Return the arguments of the ``collegium`` command that verifies a task."""
+        return [
+            *("verify", "--task", str(task), "--rpc-url", self.addresses.rpc_url),
+            *("--deployment", str(self.layout.deployment), "--artifacts", str(self.layout.artifacts)),
+            *("--signers", str(self.layout.pinned_council)),
+        ]
+
+    def sign_in_instructions(self) -> str:
+        """Create a one-time dashboard link for the auditor, and return it with instructions."""
+        token_file = str(self.layout.tokens / "auditor")
+        # The link is a credential, so it must not be logged.
+        link = self.run_command("dashboard-link", "--token-file", token_file, secret_output=True)["url"]
+        return (
+            f"Dashboard: {link}\n"
+            "  Open the link and press Sign in. It works once, within 15 minutes.\n"
+            f"  To sign in again: {self.addresses.hub_url} with the token in {shlex.quote(token_file)}"
+        )
+
+    def wait_forever(self) -> None:
+        """Block until a signal handler raises, or raise ``DaemonExitedError`` if a daemon exits."""
+        while True:
+            self.supervisor.check()
+            time.sleep(1.0)
 
 
 class DemoRun:
-    """One run of the whole of Collegium on this machine."""
+    """One run of a whole consortium: set-up, federated training, verification and export.
+
+    Args:
+        profile: The task and the networks.
+        layout: The run's paths; the folders must exist.
+        options: The user's choices.
+        console: Receives the progress output.
+        hosts: Where each party runs; by default, all on this machine. Other hosts need ``options.proxy``.
+    """
 
     def __init__(
         self,
@@ -121,89 +190,88 @@ class DemoRun:
         console: Console,
         hosts: Hosts | None = None,
     ) -> None:
-        """``hosts`` says who runs where; all on this machine, unless it is given."""
         self._profile = profile
         self._layout = layout
         self._options = options
         self._console = console
         self._hosts = hosts or Hosts()
-        self.addresses = HubAddresses.free(self._hosts.hub)
-        environment = common_environment()
-        self._commands = CommandRunner(layout.logs, environment)
-        self._supervisor = Supervisor(layout.logs, environment)
-        self._test_set = Evaluator(self._commands, layout, options.model_cache)
-        self._stopwatch = Stopwatch()
-        self._answers: Sequence[Mapping[str, Any]] = ()
-
-    @cached_property
-    def _hub(self) -> Client:
-        """The admin's session; there is a token once the hub is set up."""
-        return Client(self.addresses.hub_url, (self._layout.tokens / "admin").read_text().strip())
+        self.hub = DemoHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
+        self.samples: Sequence[Mapping[str, Any]] = ()
+        """Sample completions of the final model, after a run on custom data."""
+        self._commands = self.hub.commands
+        self._supervisor = self.hub.supervisor
+        self._evaluator = Evaluator(self._commands, layout, options.model_cache)
+        self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
-        """Do everything; the daemons are still up afterwards.
+        """Run all steps, and write the report and the learning curve. The daemons stay up until ``stop``.
 
         Raises:
-            LauncherError, HubError: something failed; the message says what.
+            CommandError: A step failed, or the proxy was requested and nginx is not installed.
+            HubError: The hub is unreachable or rejected a request.
         """
         start_s = time.monotonic()
-        try:
-            find_nginx()  # before minutes of work
-        except CommandError as error:
-            raise DemoError(str(error)) from error
-        self._console.print("preparing hospital data and the first adapter")
-        self._stopwatch.time("prepare", self._prepare)
-        self._console.print(
-            "starting the chain, the orchestrator, the council, Flower and the networks' nodes"
-        )
-        nodes = self._stopwatch.time("start", self._start)
+        if self._options.proxy:
+            find_nginx()  # Fail now, not after minutes of work.
+        with self._step("prepare", "Preparing the hospitals' data and the initial adapter"):
+            self._prepare()
+        with self._step("start", "Starting the chain, the hub, the council and the networks' nodes"):
+            nodes = self._start()
         if self._options.inner is InnerMode.DEPLOYED:
-            self._console.print(f"starting the {len(HOSPITALS)} hospitals of each network")
-            self._stopwatch.time("federations", self._start_hospitals)
-        self.say_where_the_dashboard_is()
-        task = self._stopwatch.time("task", lambda: self._create_task(nodes))
-        rounds, measured = self._stopwatch.time("rounds", lambda: self._follow_rounds(task))
-        self._console.print("measuring the test set, verifying every round, exporting the adapter")
-        alone = self._stopwatch.time("baselines", lambda: self._train_alone(nodes, rounds))
-        money = wait_for_payout(self._supervisor, self._hub, task) if self._options.money else None
-        fault, audit = self._stopwatch.time("verify", lambda: self._verify(task))
-        self._stopwatch.time("export", lambda: self._export(rounds))
-        test_set = self._stopwatch.time(
-            "test_set",
-            lambda: build_test_set_report(
-                measured[min(measured)].result()[BASE],
-                {number: each.result()[TRAINED] for number, each in measured.items()},
-                alone,
-            ),
+            with self._step("federations", f"Starting the {len(HOSPITALS)} hospitals of each network"):
+                self._start_hospitals()
+        self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
+        with self._step("task", "Creating the task and collecting the networks' approvals"):
+            task = self._create_task(nodes)
+        with self._timed("rounds"):
+            rounds, evaluations = self._follow_rounds(task)
+        baselines, money = None, None
+        if self._options.baselines:
+            with self._step("baselines", "Training each network alone, as a baseline"):
+                baselines = self._train_baselines(nodes, rounds)
+        if self._options.money:
+            with self._step("payout", "Waiting for the payout"):
+                money = wait_for_payout(self._supervisor, self.hub.client, task)
+        with self._step("verify", "Verifying every round and the audit log"):
+            verification_error, audit = self._verify(task)
+        with self._step("export", "Exporting the adapter"):
+            self._export(rounds)
+        with self._step("test_set", "Evaluating on the test set"):
+            results = {number: future.result() for number, future in evaluations.items()}
+        test_set = build_test_set_report(
+            results[min(results)][BASE],
+            {number: each[TRAINED] for number, each in results.items()},
+            baselines,
         )
-        self._answers = measured[max(measured)].result()[TRAINED].answers
-        # Anew: the hub may see a round close before it has counted the gas of its last transactions.
-        rounds = list(self._hub.rounds(task))
-        report = self._report(nodes, rounds, test_set, money, fault, audit, time.monotonic() - start_s)
+        self.samples = results[max(results)][TRAINED].samples
+        # Fetch the rounds again: the hub may see a round close before it has counted all of its gas.
+        rounds = list(self.hub.client.rounds(task))
+        seconds = time.monotonic() - start_s
+        report = self._build_report(nodes, rounds, test_set, money, verification_error, audit, seconds)
         write_json(self._layout.report, report.to_json())
+        plot_learning_curve(test_set, self._layout.learning_curve)
         return report
 
-    def stay(self) -> None:
-        """Keep everything up until it is stopped from outside, or a daemon dies."""
-        while True:
-            self.check()
-            time.sleep(1.0)
-
-    def check(self) -> None:
-        """Raise ``DaemonExitedError`` if a daemon has ended."""
-        self._supervisor.check()
-
     def stop(self) -> None:
-        """Stop every daemon."""
-        self._test_set.close()
+        """Cancel pending evaluations and stop every daemon."""
+        self._evaluator.close()
         self._supervisor.stop()
 
-    # --- the steps, in their order ---------------------------------------------------------------
+    @contextmanager
+    def _timed(self, name: str) -> Iterator[None]:
+        start_s = time.monotonic()
+        yield
+        self._seconds[name] = round(time.monotonic() - start_s, 2)
+
+    @contextmanager
+    def _step(self, name: str, description: str) -> Iterator[None]:
+        with self._timed(name), show_step(self._console, description):
+            yield
 
     def _prepare(self) -> None:
         draft = self._profile.draft
-        if self._options.own is not None:
-            draft = self._deal(self._options.own)
+        if self._options.custom_data is not None:
+            draft = self._prepare_custom_data(self._options.custom_data)
         elif self._profile.name == "demo":
             icd10.build(self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK)
             self._add_model(DEMO_MODEL)
@@ -211,9 +279,9 @@ class DemoRun:
             toy_data.build(
                 self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK
             )
-            made = self._layout.folder / "random-llama"
-            random_llama.write(made)
-            self._add_model("folder:random-llama", "--path", made)
+            model_folder = self._layout.folder / "random-llama"
+            random_llama.write(model_folder)
+            self._add_model("folder:random-llama", "--path", model_folder)
         self._commands.run(
             "init-adapter",
             [
@@ -227,21 +295,21 @@ class DemoRun:
         for name in self._profile.networks:
             write_policies(self._layout, name, spec.digest, has_few_records=fewest < MIN_RECORDS_FOR_GROUPS)
 
-    def _deal(self, own: CustomData) -> Path:
-        """Deal the file to the hospitals; the draft of a task for it."""
+    def _prepare_custom_data(self, data: CustomData) -> Path:
+        """Partition the user's file among the hospitals, and return the task draft for it."""
         draft = self._layout.folder / "draft.json"
-        said = self._commands.run(
-            "own-data",
+        summary = self._commands.run(
+            "custom-data",
             [
-                *(sys.executable, "-P", "-m", "deploy.demo.custom_data", own.file, "--model", own.model),
-                *(f"--column={column}" for column in own.columns),
+                *(sys.executable, "-P", "-m", "deploy.demo.custom_data", data.file, "--model", data.model),
+                *(f"--column={column}" for column in data.columns),
                 *("--model-cache", self._options.model_cache, "--seed", str(self._options.seed)),
                 *("--draft", draft, "--data", self._layout.data),
             ],
             timeout_s=MODEL_TIMEOUT_S,
-            environment=MAY_ASK_A_HUB,
+            environment=ONLINE_ENVIRONMENT,
         )
-        self._console.print(said.strip(), markup=False, soft_wrap=True)
+        self._console.print(summary.strip(), markup=False, soft_wrap=True)
         return draft
 
     def _add_model(self, source: str, *options: str | Path) -> None:
@@ -252,21 +320,17 @@ class DemoRun:
                 *("--model-cache", self._options.model_cache),
             ],
             timeout_s=MODEL_TIMEOUT_S,
-            environment=MAY_ASK_A_HUB,
-        )
-
-    def _start_hospitals(self) -> None:
-        start_hospitals(
-            self._supervisor, self._layout, self._hosts, self._profile.networks, self._options.model_cache
+            environment=ONLINE_ENVIRONMENT,
         )
 
     def _start(self) -> list[NetworkNode]:
-        layout, addresses, names = self._layout, self.addresses, self._profile.networks
+        layout, addresses, names = self._layout, self.hub.addresses, self._profile.networks
+        addresses.save(layout.ports)
         start_chain(self._supervisor, layout, addresses)
-        self._make_hub()
-        start_hub(self._supervisor, layout, addresses, self._hub)
+        self._init_hub()
+        start_hub(self._supervisor, layout, addresses, self.hub.client)
         start_council(self._supervisor, layout, addresses)
-        new = build_node_options(
+        node_options = build_node_options(
             layout,
             addresses,
             self._hosts,
@@ -275,18 +339,24 @@ class DemoRun:
             inner=self._options.inner,
             inner_commands=self._options.inner_commands,
         )
-        nodes = enrol_networks(self._supervisor, layout, addresses, self._hub, new)
+        nodes = enrol_networks(self._supervisor, layout, addresses, self.hub.client, node_options)
         wait_for_flower_keys(self._supervisor, layout, len(nodes))
         start_nodes(self._supervisor, layout, names, self._hosts)
         return nodes
 
-    def _make_hub(self) -> None:
-        fund_gas(self.addresses.rpc_url, create_account(self._layout.keys / "relayer"))
-        self._collegium(
-            *("hub", "init", *hub_init_options(self.addresses)),
+    def _init_hub(self) -> None:
+        addresses = self.hub.addresses
+        fund_gas(addresses.rpc_url, create_account(self._layout.keys / "relayer"))
+        self.hub.run_command(
+            *("hub", "init", *hub_init_options(addresses)),
             *(f"--member={member}" for member in create_council(self._layout)),
             *("--threshold", str(THRESHOLD), "--min-phase-s", str(MIN_PHASE_S)),
-            *(create_funder(self._layout, self.addresses) if self._options.money else ()),
+            *(create_funder(self._layout, addresses) if self._options.money else ()),
+        )
+
+    def _start_hospitals(self) -> None:
+        start_hospitals(
+            self._supervisor, self._layout, self._hosts, self._profile.networks, self._options.model_cache
         )
 
     def _create_task(self, nodes: list[NetworkNode]) -> int:
@@ -299,7 +369,7 @@ class DemoRun:
         )
         write_json(layout.task / "terms.json", chosen)
         with council_approval(layout, CreateTask(terms=terms)):
-            created = self._collegium(
+            created = self.hub.run_command(
                 *("task", "create", "--folder", str(layout.task)),
                 *("--terms", str(layout.task / "terms.json"), "--wait"),
             )
@@ -307,62 +377,54 @@ class DemoRun:
         approve_task(self._commands, layout, self._hosts, nodes, task)
         if self._options.money:
             self._supervisor.wait_for(
-                lambda: len(self._hub.task(task).approved) == len(nodes), "the approvals", COMMAND_TIMEOUT_S
+                lambda: len(self.hub.client.task(task).approved) == len(nodes),
+                "the approvals",
+                COMMAND_TIMEOUT_S,
             )
-            fund_task(self._commands, layout, self.addresses, task, nodes)
+            fund_task(self._commands, layout, self.hub.addresses, task, nodes)
         return task
 
     def _follow_rounds(
         self, task: int
     ) -> tuple[list[RoundResponse], dict[int, "Future[Mapping[str, Evaluation]]"]]:
-        """All rounds, and by number the measurements of those that were played."""
-        watcher = RoundWatcher(self._hub, self._layout, self._supervisor, self._console)
-        terms = self._hub.task(task).terms
+        """Wait for all rounds. Return them, and the evaluations of those not aborted by round number."""
+        client = self.hub.client
+        watcher = RoundWatcher(client, self._layout, self._supervisor, self._console)
+        terms = client.task(task).terms
         closed: list[RoundResponse] = []
-        measured: dict[int, Future[Mapping[str, Evaluation]]] = {}
-        while len(measured) < terms.rounds:
-            if self._hub.task(task).status == "paused":
-                raise DemoError(f"the task is paused after {len(closed)} rounds; see {self._layout.logs}")
+        evaluations: dict[int, Future[Mapping[str, Evaluation]]] = {}
+        while len(evaluations) < terms.rounds:
+            if client.task(task).status == "paused":
+                raise DemoError(f"the task was paused after {len(closed)} rounds; see {self._layout.logs}")
             resource = watcher.follow(task, len(closed) + 1, terms.longest_round_s)
             closed.append(resource)
             if resource.phase is not Phase.ABORTED:
-                is_shown = self._options.own is not None and len(measured) + 1 == terms.rounds
-                measured[resource.round] = self._test_set.evaluate_round(
-                    self._hub, resource, is_first=not measured, answers=SHOWN_ANSWERS if is_shown else 0
+                is_last = len(evaluations) + 1 == terms.rounds
+                samples = NUM_SAMPLES if is_last and self._options.custom_data is not None else 0
+                evaluations[resource.round] = self._evaluator.evaluate_round(
+                    client, resource, is_first=not evaluations, samples=samples
                 )
-        return closed, measured
+        return closed, evaluations
 
-    def _train_alone(
+    def _train_baselines(
         self, nodes: list[NetworkNode], rounds: list[RoundResponse]
-    ) -> Mapping[str, Evaluation] | None:
-        if not self._options.baselines:
-            return None
+    ) -> Mapping[str, Evaluation]:
         proposers = [proposal.node for resource in rounds for proposal in resource.proposals]
         inner_rounds = {node.name: proposers.count(node.address) for node in nodes}
-        return train_baselines(self._commands, self._layout, self._test_set, inner_rounds)
-
-    def _verify_command(self, task: int) -> list[str]:
-        return [
-            *("verify", "--task", str(task), "--rpc-url", self.addresses.rpc_url),
-            *("--deployment", str(self._layout.deployment), "--artifacts", str(self._layout.artifacts)),
-            *("--signers", str(self._layout.pinned_council)),
-        ]
+        return train_baselines(self._commands, self._layout, self._evaluator, inner_rounds)
 
     def _verify(self, task: int) -> tuple[str | None, AuditReport | None]:
-        """What is wrong with the task's rounds or the hub's audit log, if anything, and what the log holds.
-
-        The rounds are recomputed, and the log's hashes; its epochs are held against the chain.
-        """
+        """Check the rounds and the audit log against the chain; return an error or the audit summary."""
         try:
-            self._collegium(*self._verify_command(task))
-            audit = AuditReport.model_validate(self._collegium("audit", "verify", "--from-database"))
+            self.hub.run_command(*self.hub.verify_arguments(task))
+            audit = AuditReport.model_validate(self.hub.run_command("audit", "verify", "--from-database"))
         except DemoError as error:
             return str(error), None
         return None, audit
 
     def _export(self, rounds: list[RoundResponse]) -> None:
         adapter = self._layout.task / "final.safetensors"
-        self._hub.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
+        self.hub.client.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
         self._commands.run(
             "export",
@@ -370,24 +432,24 @@ class DemoRun:
                 *(BIN / "collegium", "local", "export", "--task", self._layout.spec, "--adapter", adapter),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.result),
                 *("--rounds", str(self._profile.terms["rounds"])),
-                *self._base_name(spec),
+                *self._base_model_options(spec),
             ],
             timeout_s=COMMAND_TIMEOUT_S,
         )
 
-    def _base_name(self, spec: TaskSpec) -> list[str | Path]:
-        """How ``export`` names the base model: as its hub does, else by its folder here."""
+    def _base_model_options(self, spec: TaskSpec) -> list[str | Path]:
+        """Make the exported adapter refer to the base model by its folder, unless it is from a model hub."""
         if spec.base_model.source.kind == "hub":
             return []
         return ["--base", model_path(spec.base_model.digest, self._options.model_cache).resolve()]
 
-    def _report(
+    def _build_report(
         self,
         nodes: list[NetworkNode],
         rounds: list[RoundResponse],
         test_set: TestSetReport,
         money: MoneyReport | None,
-        fault: str | None,
+        verification_error: str | None,
         audit: AuditReport | None,
         seconds_total: float,
     ) -> RunReport:
@@ -416,56 +478,10 @@ class DemoRun:
             points=points,
             money=money,
             networks=network_by_node,
-            verified=fault is None,
-            fault=fault,
+            verified=verification_error is None,
+            verification_error=verification_error,
             audit=audit,
             adapter_folder=str(self._layout.result),
-            seconds=self._stopwatch.seconds,
+            seconds=self._seconds,
             seconds_total=round(seconds_total, 2),
-        )
-
-    # --- small helps --------------------------------------------------------------------------------
-
-    def _collegium(self, *arguments: str, secret_output: bool = False) -> Any:
-        """What a ``collegium`` command answers under ``data``, run with the orchestrator's settings."""
-        envelope = self._commands.run_json(
-            "collegium-" + arguments[0],
-            [BIN / "collegium", *arguments, "--json"],
-            timeout_s=COMMAND_TIMEOUT_S,
-            environment=hub_environment(self._layout),
-            host=self._hosts.hub,
-            secret_output=secret_output,
-        )
-        return envelope["data"]
-
-    def say_what_to_do_next(self, report: RunReport) -> None:
-        """What the model answers, where the adapter and the report lie, and how to verify."""
-        if self._answers:
-            print_samples(self._answers, self._console)
-        verdict = "every round was recomputed and is right" if report.verified else f"NO: {report.fault}"
-        self._console.print(f"verified: {verdict}")
-        if report.audit is not None:
-            self._console.print(
-                f"audit log: {report.audit.rows} rows as written, {report.audit.anchored_rows} of them as "
-                f"anchored on chain in {report.audit.epochs} epochs"
-            )
-        self._console.print(f"adapter (PEFT): {report.adapter_folder}")
-        self._console.print(f"report: {self._layout.report}")
-        self._console.print(
-            f"verify again while the chain runs (KEEP=1): {Path(sys.executable).with_name('collegium')} "
-            + " ".join(self._verify_command(1)),
-            soft_wrap=True,
-        )
-
-    def say_where_the_dashboard_is(self) -> None:
-        """A link that signs in once, within some minutes."""
-        token_file = self._layout.tokens / "auditor"
-        # Whoever has the link can sign in.
-        link = self._collegium("dashboard-link", "--token-file", str(token_file), secret_output=True)["url"]
-        self._console.print(f"dashboard: {link}", soft_wrap=True)
-        self._console.print(
-            f"  (open it and press Sign in: it works once;\n"
-            f"  later: {self.addresses.hub_url} with the token in {token_file};\n"
-            "  docs/how-to/dashboard.md says how to be the administrator)",
-            soft_wrap=True,
         )

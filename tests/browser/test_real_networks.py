@@ -51,9 +51,9 @@ class Run:
 @pytest.fixture(scope="module")
 def run(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Run]:
     folder = tmp_path_factory.mktemp("real")
-    with running_demo(folder, "--keep") as launcher:
-        assert launcher.stdout is not None
-        yield Run(wait_for_hub(RunLayout(folder / "run"), launcher.stdout), launcher.stdout)
+    with running_demo(folder, "--keep") as demo:
+        assert demo.stdout is not None
+        yield Run(wait_for_hub(RunLayout(folder / "run"), demo.stdout), demo.stdout)
 
 
 def wait_for_text(page: Page, text: str) -> None:
@@ -62,7 +62,7 @@ def wait_for_text(page: Page, text: str) -> None:
 
 
 def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs: Tabs) -> None:
-    (link,) = re.findall(r"dashboard: (\S+)", run.copy.said)
+    (link,) = re.findall(r"dashboard: (\S+)", run.copy.output)
     page = tabs.open(run.copy.hub_url)
     page.goto(link)
     press(page, "Sign in")

@@ -1,4 +1,4 @@
-"""The launcher as a program, with a provider between the chain and everybody who asks it."""
+"""The demo as a program, with a provider between the chain and everybody who asks it."""
 
 import sys
 from contextlib import ExitStack

@@ -1,4 +1,4 @@
-"""The whole of Collegium, by the launcher that `make demo` uses, with a tiny random Llama and toy records."""
+"""The whole of Collegium, by `collegium demo`, with a tiny random Llama and toy records."""
 
 import json
 import random
@@ -27,7 +27,7 @@ PROPOSERS = 2
 
 @pytest.fixture
 def launch(tmp_path: Path) -> Iterator[Callable[..., "subprocess.Popen[bytes]"]]:
-    """Starts launchers below a temporary folder; stops what a failed test left."""
+    """Starts demos below a temporary folder; stops what a failed test left."""
     with ExitStack() as started:
         yield lambda *options: started.enter_context(running_demo(tmp_path, *options))
 
@@ -42,7 +42,7 @@ def wait_until(condition: Callable[[], bool], what: str, timeout_s: float = 450.
 def write_letters(file: Path) -> None:
     """Write a CSV file in which each label has an alphabet of its own.
 
-    The launcher partitions by label, so each network trains and votes mostly on one. Every draw ends Final
+    The demo partitions by label, so each network trains and votes mostly on one. Every draw ends Final
     only if ten steps learn the rare labels too, which is why every letter of a text gives its label.
     """
     draw = random.Random(1)
@@ -92,7 +92,7 @@ def test_a_round_without_money_is_final_and_verified(
     process.send_signal(signal.SIGINT)
     assert process.wait(timeout=60) == 0, output
     assert attempts.succeeded == []
-    assert "records of letters.csv are dealt to eight hospitals" in copy.said
+    assert "records of letters.csv are dealt to eight hospitals" in copy.output
     assert "final model" in output
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
@@ -133,7 +133,7 @@ def test_a_round_without_money_is_final_and_verified(
 
 @pytest.mark.fault
 @pytest.mark.timeout(1800)
-def test_nothing_is_left_when_the_launcher_is_killed(
+def test_nothing_is_left_when_the_demo_is_killed(
     tmp_path: Path, launch: Callable[..., "subprocess.Popen[bytes]"]
 ) -> None:
     process = launch()
@@ -177,7 +177,7 @@ def test_an_unknown_inner_environment_is_refused(launch: Callable[..., "subproce
     assert "invalid choice: 'cloud' (choose from 'simulator', 'deployed')" in output
 
 
-def test_a_second_launcher_in_the_same_folder_is_refused(
+def test_a_second_demo_in_the_same_folder_is_refused(
     tmp_path: Path, launch: Callable[..., "subprocess.Popen[bytes]"]
 ) -> None:
     first = launch()
@@ -198,5 +198,5 @@ def test_a_folder_with_something_else_is_not_emptied(
     process = launch()
     output = process.communicate(timeout=60)[0].decode()
     assert process.returncode == 1
-    assert "was not made by this launcher" in output
+    assert "was not made by this demo" in output
     assert precious.read_text() == "ten years of work"

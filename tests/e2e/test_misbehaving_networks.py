@@ -59,7 +59,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | 
             report = job.run()
         finally:
             job.stop()
-    assert report.verified, report.fault
+    assert report.verified, report.verification_error
     assert [each.phase for each in report.rounds] == ["final"]
     return report
 

@@ -42,12 +42,12 @@ class Toll:
 
 @dataclass(frozen=True)
 class RunningCopy:
-    """A run of the launcher that goes on meanwhile."""
+    """A run of the demo that goes on meanwhile."""
 
     layout: RunLayout
     hub_url: str
     said: str
-    """What the launcher had printed by then."""
+    """What the demo had printed by then."""
 
     def client(self, token: str | None = None, address: str = "127.0.0.1") -> httpx.Client:
         """Somebody's client, from one of this machine's own addresses."""
@@ -116,7 +116,7 @@ class RunningCopy:
 
 @contextmanager
 def running_demo(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
-    """The launcher with its tiny task, in ``folder / "run"``; it is stopped at the end."""
+    """The demo with its tiny task, in ``folder / "run"``; it is stopped at the end."""
     command = [sys.executable, "-m", "deploy.demo", "--profile", "tiny", *options]
     command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
@@ -133,10 +133,10 @@ def read_until(output: Iterable[bytes], words: str) -> str:
         said += line.decode()
         if words in line.decode():
             return said
-    raise AssertionError(f"the launcher ended: {said}")
+    raise AssertionError(f"the demo ended: {said}")
 
 
 def wait_for_hub(layout: RunLayout, output: Iterable[bytes]) -> RunningCopy:
-    """The copy, once its hub has let all networks in and the launcher says where the dashboard is."""
+    """The copy, once its hub has let all networks in and the demo says where the dashboard is."""
     said = read_until(output, " later: ")
     return RunningCopy(layout, said.split(" later: ")[1].split()[0], said)

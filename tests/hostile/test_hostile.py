@@ -22,24 +22,24 @@ MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 
 
 @pytest.fixture
-def launcher(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
+def demo(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
     with running_demo(tmp_path, "--inner", "deployed") as process:
         yield process
 
 
 @pytest.mark.timeout(1_500)
 def test_a_round_ends_well_under_attack(
-    tmp_path: Path, launcher: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, demo: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert launcher.stdout is not None
-    copy = wait_for_hub(RunLayout(tmp_path / "run"), launcher.stdout)
+    assert demo.stdout is not None
+    copy = wait_for_hub(RunLayout(tmp_path / "run"), demo.stdout)
     before = copy.toll()
     tally = attack(copy, EVERYBODY, TIMES)
     cost = copy.toll() - before
     with capsys.disabled():
         sys.stdout.write("\n".join(("", *tally.lines(), str(cost), "")))
-    output = launcher.communicate()[0].decode()
-    assert launcher.returncode == 0, output
+    output = demo.communicate()[0].decode()
+    assert demo.returncode == 0, output
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     assert [entry["phase"] for entry in report["rounds"]] == ["final"]
     assert all(

@@ -1,6 +1,6 @@
 """The whole of Collegium on hosts of their own, and cables that are cut while a task runs.
 
-The hub, every network and every hospital is a host with an address; the launcher of `make demo` starts what
+The hub, every network and every hospital is a host with an address; `collegium demo` starts what
 belongs on each, with federations that are deployed. In the training of a round a hospital is cut off until
 its network has proposed without it; while adapters are scored the hub is cut off until every node has noticed
 it. Nobody starts anything again, and the task ends right.
@@ -47,7 +47,7 @@ RESTARTED = "; restarting in"
 
 @dataclass(frozen=True)
 class Run:
-    """A run of the launcher that goes on meanwhile."""
+    """A run of the demo that goes on meanwhile."""
 
     hosts: NetworkHosts
     job: DemoRun
@@ -69,7 +69,7 @@ class Run:
         token = self.layout.tokens / "admin"
         if not token.exists():
             return {}
-        hub = Client(self.job.addresses.hub_url, token.read_text().strip())
+        hub = Client(self.job.hub.addresses.hub_url, token.read_text().strip())
         with self.hosts[HUB].entered(), hub, suppress(HubError):
             return hub.get("/v1/tasks/1/rounds/1")
         return {}
@@ -144,11 +144,11 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     with (
         NetworkHosts.made(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
         ProcessTree.create(grace_seconds=5.0) as tree,
-        (tmp_path / "launcher.log").open("w") as log,
+        (tmp_path / "demo.log").open("w") as log,
         ThreadPoolExecutor(1) as executor,
     ):
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
-        # The launcher itself is at the hub.
+        # The demo itself is at the hub.
         places = Hosts(
             hub=Host(hosts[HUB].address),
             networks={name: _host(hosts[name]) for name in NETWORK_NAMES},
@@ -193,14 +193,14 @@ def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     hosts.heal(HUB)
 
     ended = run.ended.result(END_S)
-    assert ended.verified, ended.fault
+    assert ended.verified, ended.verification_error
     (closed,) = ended.rounds
     assert closed.phase == "final"
     assert sum(ended.points.values()) <= ROUND_POINTS
     assert not closed.faults
     assert run.collegium("projection", "check")["block"] > 0
     run.until(lambda: hosts.has_caught_up(host), f"{host} to have caught up")
-    run.job.check()
+    run.job.hub.supervisor.check()
     assert not any(RESTARTED in run.node_log(name) for name in NETWORK_NAMES)
 
 
@@ -209,7 +209,7 @@ def host_of(network: str, hospital: str) -> str:
 
 
 def _host(host: network_hosts.Host) -> Host:
-    """A host as the launcher knows it."""
+    """A host as the demo knows it."""
     return Host(host.address, ("nsenter", f"--net={host.namespace_file}", "--"))
 
 

@@ -57,9 +57,9 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     measured = tested.evaluate("first", layout.initial_adapter, samples=2).result()
     tested.close()
     assert (measured.metric, measured.accuracy) == ("loss_nats", None)
-    said = StringIO()
-    print_samples(measured.samples, Console(file=said, width=200))
-    assert "it is" in said.getvalue()
+    output = StringIO()
+    print_samples(measured.samples, Console(file=output, width=200))
+    assert "it is" in output.getvalue()
     assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
 
 

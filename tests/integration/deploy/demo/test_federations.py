@@ -1,4 +1,4 @@
-"""The launcher's deployed federations with real processes, of one network."""
+"""The demo's deployed federations with real processes, of one network."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""The launcher's supervisor with real processes."""
+"""The demo's supervisor with real processes."""
 
 import socket
 import sys
@@ -93,10 +93,10 @@ def test_daemons_and_commands_run_where_their_host_says(tmp_path: Path, supervis
         timeout_s=10,
         host=elsewhere,
     )
-    said = CommandRunner(tmp_path, {"PATH": "/usr/bin"}).run(
+    output = CommandRunner(tmp_path, {"PATH": "/usr/bin"}).run(
         "printer", ["sh", "-c", "echo $PLACE"], timeout_s=10, host=elsewhere
     )
-    assert said == "elsewhere\n"
+    assert output == "elsewhere\n"
 
 
 @pytest.mark.parametrize("host", [THIS_MACHINE, Host(command_prefix=("env", "PLACE=elsewhere"))])

@@ -1,4 +1,4 @@
-"""What the launcher gives to the networks."""
+"""What the demo gives to the networks."""
 
 import os
 from dataclasses import replace
@@ -42,7 +42,7 @@ def test_networks_sign_in_with_their_own_keys(tmp_path: Path) -> None:
 
 
 def make_network(layout: RunLayout, inner: InnerMode) -> Network:
-    """The network ``one`` as the launcher makes it, under a umask that lets the group write."""
+    """The network ``one`` as the demo makes it, under a umask that lets the group write."""
     old_mask = os.umask(0o002)
     try:
         write_policies(layout, "one", ZERO_DIGEST)
@@ -50,7 +50,7 @@ def make_network(layout: RunLayout, inner: InnerMode) -> Network:
         os.umask(old_mask)
     models = layout.folder / "models"
     new = build_node_options(
-        layout, HubAddresses.free(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
+        layout, HubAddresses.allocate(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
     )
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
     file = layout.node_settings("one")

@@ -1,4 +1,4 @@
-"""What the launcher says of a round."""
+"""What the demo says of a round."""
 
 import os
 from pathlib import Path
@@ -25,7 +25,7 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
 
 
 @pytest.mark.parametrize(
-    ("phase", "said"),
+    ("phase", "output"),
     [
         ("requested", ""),
         ("training", " by 3 proposers until all have proposed"),
@@ -39,8 +39,8 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
         ("rejected", f": the aggregate is worse than the parent ({CAME_IN}); the parent is kept"),
     ],
 )
-def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, said: str) -> None:
-    assert describe_phase(round_with(**ROUND, phase=phase)) == said
+def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, output: str) -> None:
+    assert describe_phase(round_with(**ROUND, phase=phase)) == output
 
 
 NOW_UNIX_S = 1_800_000_000

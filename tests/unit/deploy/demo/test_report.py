@@ -55,8 +55,8 @@ def test_the_figures_of_the_test_file_are_shown(
         seconds={},
         seconds_total=1,
     )
-    said = StringIO()
-    print_report(report, Console(file=said, width=200))
-    assert title in said.getvalue()
-    assert all(figure in said.getvalue() for figure in figures)
+    output = StringIO()
+    print_report(report, Console(file=output, width=200))
+    assert title in output.getvalue()
+    assert all(figure in output.getvalue() for figure in figures)
     assert "alone" not in report.to_json()["test_set"]  # type: ignore[operator]
