@@ -1,7 +1,7 @@
 # Collegium: every recipe, one line each in `make help`.
 
 SHELL := /bin/bash
-PYTHON ?= python3.11
+PYTHON ?= $(firstword $(foreach name,python3.11 python3.12 python3.13,$(if $(shell $(name) -c 'print(1)' 2> /dev/null),$(name))) python3)
 # The CPU or CUDA build of torch comes from the index that pip is set up with; TORCH_INDEX adds another one, for
 # example the CPU-only index of the PyTorch project.
 TORCH_INDEX ?=
@@ -20,6 +20,8 @@ WHEEL := dist/collegium-$(VERSION)-py3-none-any.whl
 
 SEED ?= 1
 INNER ?=
+# Only from make's command line: many environments define PROXY for another purpose.
+PROXY :=
 FOLDER ?= var/demo
 PYTEST_ARGS ?=
 ONLY ?=
@@ -42,7 +44,10 @@ help: ## show this list
 	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-19s %s\n", $$1, $$2}'
 
 $(VENV)/.ready: pyproject.toml constraints.txt
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
+	@test -x $(BIN)/pip || $(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' || { \
+	  echo "error: Collegium needs Python 3.11, 3.12 or 3.13, and $(PYTHON) is none of them; set PYTHON=/path/to/python" >&2; \
+	  exit 1; }
+	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --upgrade 'pip>=25'
 	$(BIN)/pip install --quiet $(if $(TORCH_INDEX),--extra-index-url $(TORCH_INDEX)) -c constraints.txt -e '.[dev]'
 	touch $@
@@ -69,10 +74,10 @@ s3-server: ## install MinIO into var/s3 for the tests of S3, with micromamba; wi
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
 
 .PHONY: demo
-demo: setup ## run the main job on real parts; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, KEEP=1, SEED=n, FOLDER=dir
-	$(BIN)/python -m deploy.demo --folder $(FOLDER) --seed $(SEED) \
+demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+	$(BIN)/collegium demo --folder $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
-	  $(if $(INNER),--inner $(INNER)) \
+	  $(if $(INNER),--inner $(INNER)) $(if $(PROXY),--proxy) \
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test

@@ -39,7 +39,7 @@ def enrol_networks(
         HubError: The hub is unreachable or rejects a request.
     """
     # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
-    trusted = layout.superlink_certificate if addresses.proxy_port is None else layout.hub_ca
+    trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
     nodes = []
     for group, name in enumerate(node_options, start=1):
         invite = Invite(

@@ -38,23 +38,24 @@ class HubAddresses:
     api_port: int
     superlink_port: int
     """Bound to loopback only, because the SuperLink's control API can start programs."""
-    proxy_port: int | None
-    """The port of nginx. None runs no proxy, which requires the nodes to be on the hub's host."""
+    proxy_port: int
+    has_proxy: bool
+    """Whether nginx runs. Without it, the nodes must be on the hub's host to reach the SuperLink."""
 
     @classmethod
     def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
-        """Choose free ports, including one for nginx if ``proxy`` is set."""
-        chain, api, superlink, proxy_port = free_ports(4)
-        return cls(host, chain, api, superlink, proxy_port if proxy else None)
+        """Choose ports that are free at the moment."""
+        chain_port, api_port, superlink_port, proxy_port = free_ports(4)
+        return cls(host, chain_port, api_port, superlink_port, proxy_port, has_proxy=proxy)
 
     @classmethod
     def load(cls, file: Path) -> "HubAddresses":
         """Read the ports that ``save`` wrote; the result is on this machine and has no proxy."""
-        return cls(THIS_MACHINE, **json.loads(file.read_bytes()), proxy_port=None)
+        return cls(THIS_MACHINE, **json.loads(file.read_bytes()), has_proxy=False)
 
     def save(self, file: Path) -> None:
-        """Write the ports of the chain, the API and the SuperLink."""
-        write_json(file, {name: getattr(self, name) for name in ("chain_port", "api_port", "superlink_port")})
+        """Write the ports to a JSON file."""
+        write_json(file, {name: port for name, port in vars(self).items() if name.endswith("_port")})
 
     @property
     def rpc_url(self) -> str:
@@ -69,7 +70,7 @@ class HubAddresses:
     @property
     def superlink_url(self) -> str:
         """Where nodes reach the SuperLink: through the proxy if there is one, otherwise directly."""
-        if self.proxy_port is None:
+        if not self.has_proxy:
             return f"https://{LOOPBACK_ADDRESS}:{self.superlink_port}"
         return f"https://{self.host.address}:{self.proxy_port}"
 
@@ -108,11 +109,11 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
     Args:
         supervisor: Runs the processes.
         layout: The run's paths.
-        hub: Where the components listen; the proxy is started only if it has a port.
+        hub: Where the components listen, and whether to start the proxy.
         session: A client for polling the API's readiness.
     """
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
-    for component in ("api", "worker", "superlink", *(() if hub.proxy_port is None else ("proxy",))):
+    for component in ("api", "worker", "superlink", *(("proxy",) if hub.has_proxy else ())):
         # nginx overwrites its environment, so the process tree's watchdog cannot find it if the demo is
         # killed.
         prefix = ("setpriv", "--pdeathsig", "TERM") if component == "proxy" else ()
@@ -124,7 +125,7 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
         )
     supervisor.wait_for(
         lambda: (
-            (hub.proxy_port is None or hub.host.accepts_connections(hub.proxy_port))
+            (not hub.has_proxy or hub.host.accepts_connections(hub.proxy_port))
             and hub.host.accepts_connections(hub.superlink_port, LOOPBACK_ADDRESS)
             and _is_ready(session)
         ),
@@ -152,8 +153,7 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: in
 def start_nodes(
     supervisor: Supervisor, layout: RunLayout, network_names: Sequence[str], hosts: Hosts
 ) -> None:
-    """Start each network's node (signer, SuperNode and, if deployed, NVFlare server) and wait until all are
-    ready.
+    """Start each network's signer, SuperNode and NVFlare server (if deployed), and wait for them.
 
     Args:
         supervisor: Runs the processes.
@@ -199,7 +199,7 @@ def hub_init_options(hub: HubAddresses) -> list[str]:
         "host": hub.host.address,
         "port": hub.api_port,
         "proxy_host": hub.host.address,
-        **({} if hub.proxy_port is None else {"proxy_port": hub.proxy_port}),
+        "proxy_port": hub.proxy_port,
         "superlink_port": hub.superlink_port,
         # Short epochs, so that the audit log is anchored on chain before the run ends.
         "audit_epoch_minutes": 1,

@@ -14,7 +14,7 @@ from deploy.demo.supervisor import DemoError, Supervisor
 
 
 def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
-    """Create the funder's account, and return the ``hub init`` options that deploy a treasury and a test token."""
+    """Create the funder's account; return the ``hub init`` options for a treasury and a test token."""
     funder = create_account(layout.funder_key)
     fund_gas(hub.rpc_url, funder)
     return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]
@@ -23,7 +23,7 @@ def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
 def fund_task(
     commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
 ) -> None:
-    """Pay the reward pool, then the collaterals. The order matters: deposits start the task and close the pool.
+    """Pay the reward pool, then the collaterals, which start the task and close the pool.
 
     Args:
         commands: Runs ``collegium treasury``.

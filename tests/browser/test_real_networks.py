@@ -62,14 +62,14 @@ def wait_for_text(page: Page, text: str) -> None:
 
 
 def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs: Tabs) -> None:
-    (link,) = re.findall(r"dashboard: (\S+)", run.copy.output)
+    (link,) = re.findall(r"Dashboard: (\S+)", run.copy.output)
     page = tabs.open(run.copy.hub_url)
     page.goto(link)
     press(page, "Sign in")
     wait_for_text(page, message("summary-training", n=4))
     expect_text(page, "Tells a label from the last letter of a text")
     wait_for_text(page, message("event-round-closed-final", round=1))
-    read_until(run.output, "everything stays up")
+    read_until(run.output, "Ctrl-C")
     expect_text(page, message("summary-no-alerts"))
     follow(page, "last-letter")
     expect(page.locator("[data-summary=summary-task-accuracy]")).to_be_visible()

@@ -38,7 +38,5 @@ def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
     assert {each["phase"] for each in rounds} == {"final"}
     stored = {key.rpartition("/")[2] for key in s3.keys(bucket_url)}
     assert {each["aggregate"] for each in rounds} <= stored
-    # The command to paste needs the whole address. The demo's own chain has no key; only this test's has.
-    said = [line for line in done.stdout.splitlines() if not line.startswith("verify again")]
-    assert [line for line in said if KEY in line] == []
+    assert KEY not in done.stdout
     assert [log.name for log in (run / "logs").iterdir() if KEY in log.read_text(errors="replace")] == []

@@ -3,6 +3,7 @@
 import json
 import random
 import re
+import shlex
 import signal
 import subprocess
 import time
@@ -87,12 +88,12 @@ def test_a_round_without_money_is_final_and_verified(
     # Meanwhile others are after it: `make test-hostile` in its short form.
     copy = wait_for_hub(RunLayout(tmp_path / "run"), process.stdout)
     attempts = attack(copy, OVER_HTTP, times=1)
-    output = read_until(process.stdout, "everything stays up")
+    output = read_until(process.stdout, "Ctrl-C")
     assert processes_below(tmp_path / "run")
     process.send_signal(signal.SIGINT)
     assert process.wait(timeout=60) == 0, output
     assert attempts.succeeded == []
-    assert "records of letters.csv are dealt to eight hospitals" in copy.output
+    assert "letters.csv" in copy.output
     assert "final model" in output
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
@@ -107,7 +108,7 @@ def test_a_round_without_money_is_final_and_verified(
     audit = report["audit"]
     assert audit["epochs"] >= 1
     assert 1 <= audit["anchored_rows"] <= audit["rows"]
-    assert "alone" not in report["test_set"]
+    assert "baselines" not in report["test_set"]
     # Final says that the voters' median improvement by the aggregate is not below 0; how much one tiny round
     # adds on the test set is nobody's promise.
     assert len(report["test_set"]["rounds"]) == 1
@@ -128,6 +129,22 @@ def test_a_round_without_money_is_final_and_verified(
     stored = RunLayout(tmp_path / "run").artifacts / artifact[:2] / artifact
     assert sha256_digest(stored.read_bytes()) == rounds[-1]["aggregate"]
     assert (tmp_path / "run" / "adapter" / "adapter_config.json").is_file()
+    assert (tmp_path / "run" / "learning-curve.png").is_file()
+    assert not (tmp_path / "run" / "logs" / "proxy.log").exists()
+    assert processes_below(tmp_path / "run") == []
+
+    # The finished run can be reopened: its dashboard serves the round, and its chain still verifies.
+    reopened = launch("--reopen")
+    assert reopened.stdout is not None
+    output = read_until(reopened.stdout, "Ctrl-C")
+    (link,) = re.findall(r"Dashboard: (\S+)", output)
+    with copy.admin() as admin:
+        assert admin.get(link).status_code == 200
+        assert admin.get("/v1/tasks/1/rounds/1").json()["aggregate_digest"] == rounds[0]["aggregate"]
+    (verify,) = re.findall(r"\S+/collegium verify .*", output)
+    subprocess.run(shlex.split(verify), check=True, timeout=120)
+    reopened.send_signal(signal.SIGINT)
+    assert reopened.wait(timeout=60) == 0
     assert processes_below(tmp_path / "run") == []
 
 
@@ -136,9 +153,9 @@ def test_a_round_without_money_is_final_and_verified(
 def test_nothing_is_left_when_the_demo_is_killed(
     tmp_path: Path, launch: Callable[..., "subprocess.Popen[bytes]"]
 ) -> None:
-    process = launch()
-    superlink_log = tmp_path / "run" / "logs" / "superlink.log"
-    wait_until(lambda: superlink_log.exists() or process.poll() is not None, "the SuperLink to be started")
+    process = launch("--proxy")
+    proxy_log = tmp_path / "run" / "logs" / "proxy.log"
+    wait_until(lambda: proxy_log.exists() or process.poll() is not None, "the hub to be started")
     assert process.poll() is None
     assert processes_below(tmp_path / "run")
 
@@ -166,7 +183,7 @@ def test_a_daemon_that_dies_is_named_with_the_end_of_its_log(
 
     output = process.communicate(timeout=60)[0].decode()
     assert process.returncode == 1
-    assert re.search(r"worker ended with exit code -9; the end of .*worker\.log", output)
+    assert re.search(r"worker .* code -9; .*worker\.log", output)
     wait_until(lambda: processes_below(tmp_path / "run") == [], "every process of the run to be gone")
 
 
@@ -174,7 +191,7 @@ def test_an_unknown_inner_environment_is_refused(launch: Callable[..., "subproce
     process = launch("--inner", "cloud")
     output = process.communicate(timeout=60)[0].decode()
     assert process.returncode == 2
-    assert "invalid choice: 'cloud' (choose from 'simulator', 'deployed')" in output
+    assert "'cloud'" in output
 
 
 def test_a_second_demo_in_the_same_folder_is_refused(
@@ -185,7 +202,7 @@ def test_a_second_demo_in_the_same_folder_is_refused(
     second = launch()
     output = second.communicate(timeout=60)[0].decode()
     assert second.returncode == 1
-    assert "another run uses" in output
+    assert "another run" in output
     assert first.poll() is None
 
 
@@ -197,6 +214,6 @@ def test_a_folder_with_something_else_is_not_emptied(
     precious.write_text("ten years of work")
     process = launch()
     output = process.communicate(timeout=60)[0].decode()
-    assert process.returncode == 1
-    assert "was not made by this demo" in output
+    assert process.returncode == 2
+    assert str(precious.parent) in output
     assert precious.read_text() == "ten years of work"

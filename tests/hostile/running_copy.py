@@ -16,6 +16,7 @@ import psutil
 from contracts.protocol.deployment import Deployment
 from deploy.demo.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
+from deploy.demo.services import HubAddresses
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
 from tier_global.cli.sign_in import sign_in
@@ -46,7 +47,7 @@ class RunningCopy:
 
     layout: RunLayout
     hub_url: str
-    said: str
+    output: str
     """What the demo had printed by then."""
 
     def client(self, token: str | None = None, address: str = "127.0.0.1") -> httpx.Client:
@@ -116,8 +117,8 @@ class RunningCopy:
 
 @contextmanager
 def running_demo(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
-    """The demo with its tiny task, in ``folder / "run"``; it is stopped at the end."""
-    command = [sys.executable, "-m", "deploy.demo", "--profile", "tiny", *options]
+    """Run the demo's tiny profile in ``folder / "run"``, with stderr merged into stdout."""
+    command = [str(Path(sys.executable).with_name("collegium")), "demo", "--profile", "tiny", *options]
     command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         try:
@@ -126,17 +127,17 @@ def running_demo(folder: Path, *options: str) -> Iterator["subprocess.Popen[byte
             process.terminate()
 
 
-def read_until(output: Iterable[bytes], words: str) -> str:
-    """All that is said up to the line with these words."""
-    said = ""
+def read_until(output: Iterable[bytes], marker: str) -> str:
+    """Return the output up to and including the first line that contains ``marker``."""
+    text = ""
     for line in output:
-        said += line.decode()
-        if words in line.decode():
-            return said
-    raise AssertionError(f"the demo ended: {said}")
+        text += line.decode()
+        if marker in line.decode():
+            return text
+    raise AssertionError(f"the demo ended: {text}")
 
 
 def wait_for_hub(layout: RunLayout, output: Iterable[bytes]) -> RunningCopy:
-    """The copy, once its hub has let all networks in and the demo says where the dashboard is."""
-    said = read_until(output, " later: ")
-    return RunningCopy(layout, said.split(" later: ")[1].split()[0], said)
+    """Wait until all networks are admitted and the demo has printed how to sign in."""
+    text = read_until(output, "tokens/auditor")
+    return RunningCopy(layout, HubAddresses.load(layout.ports).hub_url, text)

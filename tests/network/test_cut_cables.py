@@ -158,6 +158,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             seed=1,
             inner=InnerMode.DEPLOYED,
             baselines=False,
+            proxy=True,
             model_cache=tmp_path / "models",
         )
         job = DemoRun(TINY, layout, options, Console(file=log), places)

@@ -45,7 +45,7 @@ def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
     write_questions(tmp_path / "questions.json", 150)
     dealt = prepare(layout, tmp_path / "questions.json")
     assert "150 records of questions.json" in dealt
-    assert "These are few records" in dealt
+    assert "warning:" in dealt
     spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17

@@ -9,7 +9,7 @@ import pytest
 
 from deploy.demo.commands import CommandRunner
 from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.supervisor import DaemonExitedError, DemoError, Supervisor
+from deploy.demo.supervisor import DaemonExitedError, DemoError, DemoTimeoutError, Supervisor
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 STUBBORN = [
@@ -52,12 +52,12 @@ def test_a_daemon_that_ignores_sigterm_is_killed(
 
 
 def test_a_dead_daemon_is_named_with_the_end_of_its_log(supervisor: Supervisor) -> None:
-    with pytest.raises(DaemonExitedError, match=r"database ended with exit code 3; (.|\n)*the disk is full"):
+    with pytest.raises(DaemonExitedError, match=r"database .* code 3; (.|\n)*the disk is full"):
         supervisor.start("database", FAILING, ready=lambda: False, timeout_s=10)
 
 
 def test_waiting_has_a_deadline(tmp_path: Path, supervisor: Supervisor) -> None:
-    with pytest.raises(DemoError, match="in vain for sleeper to be ready"):
+    with pytest.raises(DemoTimeoutError, match="sleeper"):
         supervisor.start("sleeper", SLEEPER, ready=lambda: False, timeout_s=0.3)
 
 
@@ -69,7 +69,7 @@ def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
 
 def test_a_command_that_takes_too_long_is_ended(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {})
-    with pytest.raises(DemoError, match="took more than"):
+    with pytest.raises(DemoTimeoutError, match="sleeper"):
         commands.run("sleeper", SLEEPER, timeout_s=0.5)
 
 

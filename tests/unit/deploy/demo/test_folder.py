@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from collegium.cli.output import CommandError
 from deploy.demo import run
 from deploy.demo.cli import new_run_folder
 from deploy.demo.profile import PROFILES, InnerMode
 from deploy.demo.run import DemoOptions, DemoRun
-from deploy.demo.supervisor import DemoError
+from deploy.demo.services import HubAddresses
 
 
 def test_a_runs_folder_is_replaced(tmp_path: Path) -> None:
@@ -31,8 +32,9 @@ def test_somebody_elses_folder_is_left_alone(tmp_path: Path, name: str) -> None:
     precious = tmp_path / "run" / name
     precious.parent.mkdir(parents=True, exist_ok=True)
     precious.write_text("precious")
-    with pytest.raises(DemoError, match="not made by this demo"), new_run_folder(tmp_path / "run"):
+    with pytest.raises(CommandError) as raised, new_run_folder(tmp_path / "run"):
         pass
+    assert raised.value.code == "foreign_folder"
     assert precious.read_text() == "precious"
 
 

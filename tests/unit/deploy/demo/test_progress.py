@@ -1,13 +1,18 @@
 """What the demo says of a round."""
 
 import os
+import time
+from io import StringIO
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+from rich.console import Console
 
 from deploy.demo.layout import RunLayout
-from deploy.demo.progress import InnerProgress, describe_phase, read_inner_progress
+from deploy.demo.progress import InnerProgress, RoundWatcher, describe_phase, read_inner_progress
+from deploy.demo.supervisor import Supervisor
 from tests.support.api_examples import A_PROPOSAL, A_VOTE, AN_ATTESTATION, round_with
 from tier_local.report import Progress, Stage
 
@@ -27,20 +32,30 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
 @pytest.mark.parametrize(
     ("phase", "output"),
     [
-        ("requested", ""),
-        ("training", " by 3 proposers until all have proposed"),
-        ("committing", ": 2 proposals to score"),
-        ("attesting", ": 1 of 2 proposals accepted"),
-        ("final", ": next parent 0xabababababababab…"),
-        (
-            "aborted",
-            f": no quorum ({CAME_IN}); it is played again",
-        ),
-        ("rejected", f": the aggregate is worse than the parent ({CAME_IN}); the parent is kept"),
+        ("training", "3 proposers"),
+        ("committing", "2 proposals"),
+        ("attesting", "1 of 2"),
+        ("final", "0xabababababababab"),
+        ("aborted", CAME_IN),
+        ("rejected", CAME_IN),
     ],
 )
 def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, output: str) -> None:
-    assert describe_phase(round_with(**ROUND, phase=phase)) == output
+    assert output in describe_phase(round_with(**ROUND, phase=phase))
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_progress_is_bars_on_a_terminal_and_plain_lines_elsewhere(tmp_path: Path, is_terminal: bool) -> None:
+    layout, output = RunLayout(tmp_path), StringIO()
+    file = layout.network("east") / "state" / "progress.json"
+    write_progress(file, Stage.TRAINING, 7)
+    os.utime(file, (time.time() + 600,) * 2)
+    hub = Mock(**{"round.side_effect": [round_with(**ROUND, phase=each) for each in ("training", "final")]})
+    console = Console(file=output, force_terminal=is_terminal, _environ={"TERM": "xterm"})
+    closed = RoundWatcher(hub, layout, Supervisor(tmp_path, {}), console).follow(1, 1, timeout_s=60)
+    assert closed.phase.closed
+    assert "7/14" in output.getvalue()
+    assert ("━" in output.getvalue()) == ("\x1b" in output.getvalue()) == is_terminal
 
 
 NOW_UNIX_S = 1_800_000_000

@@ -49,7 +49,7 @@ def test_the_figures_of_the_test_file_are_shown(
         money=None,
         networks={},
         verified=True,
-        fault=None,
+        verification_error=None,
         audit=None,
         adapter_folder="adapter",
         seconds={},
@@ -59,4 +59,4 @@ def test_the_figures_of_the_test_file_are_shown(
     print_report(report, Console(file=output, width=200))
     assert title in output.getvalue()
     assert all(figure in output.getvalue() for figure in figures)
-    assert "alone" not in report.to_json()["test_set"]  # type: ignore[operator]
+    assert "baselines" not in report.to_json()["test_set"]  # type: ignore[operator]
