@@ -1,16 +1,14 @@
 """The demo's folder: it removes only what it made itself, and says nothing secret in its logs."""
 
-from io import StringIO
 from pathlib import Path
 
 import pytest
-from rich.console import Console
+from typer.testing import CliRunner
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
-from deploy.demo import run
+from deploy.demo import cli, run
 from deploy.demo.cli import new_run_folder
-from deploy.demo.profile import PROFILES, InnerMode
-from deploy.demo.run import DemoOptions, DemoRun
 from deploy.demo.services import HubAddresses
 
 
@@ -52,11 +50,26 @@ echo "a warning" >&2
 """)
     collegium.chmod(0o700)
     monkeypatch.setattr(run, "BIN", tmp_path)
-    output = StringIO()
-    options = DemoOptions(seed=1, inner=InnerMode.SIMULATOR, baselines=False, model_cache=tmp_path)
     with new_run_folder(tmp_path / "run") as layout:
-        job = DemoRun(PROFILES["tiny"], layout, options, Console(file=output))
-        job.say_where_the_dashboard_is()
+        instructions = run.DemoHub(layout, HubAddresses.allocate()).sign_in_instructions()
         logged = "".join(file.read_text() for file in layout.logs.iterdir())
-    assert "ticket=secret" in output.getvalue()
+    assert "ticket=secret" in instructions
     assert logged == "a warning\n"
+
+
+def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Path) -> None:
+    with new_run_folder(tmp_path / "run") as layout:
+        pass
+    for option in (["--reopen"], ["--approve-task", "0x" + "ee" * 32]):
+        result = CliRunner().invoke(cli.app, [*option, "--folder", str(layout.folder)])
+        assert (result.exit_code, result.stdout) == (ExitCode.BAD_INPUT, "")
+        assert str(layout.folder) in result.stderr
+    assert layout.logs.is_dir()
+
+
+def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cli, "ANVIL", tmp_path / "anvil")
+    result = CliRunner().invoke(cli.app, ["--folder", str(tmp_path / "run")])
+    assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
+    assert "make demo" in result.stderr
+    assert not (tmp_path / "run").exists()
