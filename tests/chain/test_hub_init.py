@@ -14,6 +14,7 @@ from deploy.hub.certificates import ensure_ca, ensure_certificate
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.world import MEMBERS
+from tests.support.programs import require_program
 
 INIT = ("hub", "init")
 NO_CONTRACT = "0x" + "11" * 20
@@ -125,6 +126,7 @@ def test_the_doctor_finds_what_would_stop_the_hub(
     assert "code of Lens" in hub.refused(2, *INIT, *hub.options(), f"--deployment={wrong}")
     hub.done(*INIT, f"--deployment={first.settings.deployment_file}")
 
+    require_program("nginx")
     # Building Flower's bundle takes seconds, and the other tests do it.
     monkeypatch.setattr(doctor, "_check_coordinator", lambda _settings: iter(()))
     settings = hub.settings

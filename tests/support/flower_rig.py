@@ -18,6 +18,7 @@ import psutil
 from deploy.hub.proxy import ProxySettings
 from orchestrator.rounds.flower.command import CONNECTION
 from tests.support.node_settings import set_settings
+from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
 
 BINARIES = Path(sys.executable).parent
@@ -130,6 +131,7 @@ class FlowerRig:
 
     def start_proxy(self) -> None:
         """Start it, and wait until it listens."""
+        require_program("nginx")
         self.proxy_settings.write()
         self._start(PROXY, ["setpriv", "--pdeathsig", "TERM", *self.proxy_settings.command()], {})
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
