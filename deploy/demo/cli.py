@@ -123,8 +123,8 @@ def demo(
         raise bad_input("--model and --column need --data (with make: DATA=file)", "bad_usage")
     if not ANVIL.exists():
         raise CommandError(
-            f"the demo needs the local chain Anvil, which is not at {ANVIL}. It is installed only in a source "
-            "checkout: clone the repository and run `make demo` there",
+            f"the demo needs the local chain Anvil, which is not at {ANVIL}. It is installed only in a "
+            "source checkout: clone the repository and run `make demo` there",
             code="no_anvil",
         )
     if approve_task is not None:
@@ -269,9 +269,8 @@ def _print_summary(report: "RunReport", layout: RunLayout) -> None:
     else:
         typer.echo(f"VERIFICATION FAILED: {report.verification_error}")
     if report.audit is not None:
-        typer.echo(
-            f"Audit log: {report.audit.rows} rows intact, {report.audit.anchored_rows} of them anchored on chain."
-        )
+        audit = report.audit
+        typer.echo(f"Audit log: {audit.rows} rows intact, {audit.anchored_rows} of them anchored on chain.")
     typer.echo(f"Adapter (PEFT): {report.adapter_folder}")
     typer.echo(f"Learning curve: {layout.learning_curve}")
     typer.echo(f"Report: {layout.report}")

@@ -63,7 +63,8 @@ class CommandRunner:
                 log.write(result.stdout)
         if result.returncode != 0:
             raise DemoError(
-                f"{name} failed with exit code {result.returncode}; last lines of {log_file}:\n{tail(log_file)}"
+                f"{name} failed with exit code {result.returncode}; last lines of {log_file}:\n"
+                + tail(log_file)
             )
         return result.stdout.decode()
 

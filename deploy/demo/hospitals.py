@@ -35,7 +35,7 @@ def write_policies(
         layout: The run's folders.
         network: The network's name.
         task_digest: The run's task, which each hospital approves.
-        has_few_records: Whether to set ``min_group_records`` to 1, because the hospitals have too little data.
+        has_few_records: Whether the hospitals have so little data that ``min_group_records`` must be 1.
     """
     for hospital in HOSPITALS:
         policy = default_policy(hospital, layout.data / network / hospital)

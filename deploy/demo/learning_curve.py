@@ -17,7 +17,7 @@ _BASELINE_COLOURS = ("#e69f00", "#009e73", "#cc79a7", "#d55e00")
 
 
 def plot_learning_curve(report: TestSetReport, file: Path) -> None:
-    """Plot the test metric after each round, with 95% intervals and any baselines, and save it to ``file``."""
+    """Save a plot of the test metric after each round, with 95% intervals and any baselines."""
     is_accuracy = report.metric == "accuracy"
     value_format = "{:.1%}" if is_accuracy else "{:.3f}"
     values = (report.base, *report.rounds)
