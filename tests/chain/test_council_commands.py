@@ -218,7 +218,7 @@ def test_the_document_can_be_pasted(world: World) -> None:
     task = world.create_task()
     for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):
         Path(name).rename(there)
-    for line in re.findall(r"^    collegium (.*)", page.partition("## Without the hub")[2], re.MULTILINE):
+    for line in re.findall(r"^collegium (.*)", page.partition("## Act without the hub")[2], re.MULTILINE):
         done(line.replace("$NODE", next(iter(world.nodes))), "yes\n")
     assert (world.views.task(task).is_paused, world.views.read(int, "Treasury", "fundedOf", task)) == (
         True,
