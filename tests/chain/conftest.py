@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tests.chain.anvil import Anvil, running_anvil
-from tests.chain.stage import Stage
-from tests.chain.story import Story, tell
+from tests.chain.driver import Stage
+from tests.chain.history import Story, tell
 from tests.chain.world import Script, World
 
 

@@ -26,10 +26,10 @@ from deploy.hub import doctor
 from orchestrator.chain.deploy import deploy
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.arbitrum import OFFSET_BLOCKS, arbitrum_proxy
+from tests.chain.driver import FOUNDERS, GIVER, PHASE_S, RELAYER, Acts, Stage
+from tests.chain.history import Story
 from tests.chain.hub_folder import COUNCIL, HubFolder
 from tests.chain.provider import AnswerWithError, tampering_proxy
-from tests.chain.stage import FOUNDERS, GIVER, PHASE_S, RELAYER, Acts, Stage
-from tests.chain.story import Story
 from tests.chain.test_verify import PINNED
 from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
 from tests.chain.world import MEMBERS, World

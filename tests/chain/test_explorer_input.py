@@ -11,8 +11,8 @@ from eth_abi.abi import decode
 from collegium.chain import explorer
 from collegium.chain.client import Rpc
 from contracts.protocol.signatures import derive_address
-from tests.chain.stage import FOUNDERS, GIVER
-from tests.chain.story import Story
+from tests.chain.driver import FOUNDERS, GIVER
+from tests.chain.history import Story
 
 
 @pytest.fixture(scope="module")

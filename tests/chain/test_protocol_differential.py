@@ -19,9 +19,9 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing, sort_addresses
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
+from tests.chain.differential import Twins
 from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
-from tests.chain.twins import Twins
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import digest, terms_with
 

@@ -11,8 +11,8 @@ from contracts.protocol.events import EventDecoder
 from contracts.protocol.phase import Phase
 from orchestrator.chain import ports as chain
 from orchestrator.chain.factory import open_reader
+from tests.chain.driver import GIVER, Stage
 from tests.chain.provider import AnswerWithError, tampering_proxy
-from tests.chain.stage import GIVER, Stage
 from tests.chain.world import World
 
 

@@ -7,8 +7,8 @@ import subprocess
 from eth_utils.crypto import keccak
 
 from contracts.protocol.signatures import derive_address
-from tests.chain.stage import FOUNDERS
-from tests.chain.story import Story
+from tests.chain.driver import FOUNDERS
+from tests.chain.history import Story
 from tests.support.paths import REPOSITORY
 
 DOCUMENT = REPOSITORY / "docs/how-to/validators.md"

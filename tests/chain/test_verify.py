@@ -32,11 +32,11 @@ from contracts.protocol.events import (
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import DAY_S
-from tests.chain import lies
-from tests.chain import stage as staging
-from tests.chain.noticed_lies import HARMLESS, is_named
-from tests.chain.stage import APPEAL_S, COUNCIL_LINE, GIVER, PHASE_S, Acts, Stage
-from tests.chain.story import Story
+from tests.chain import driver as staging
+from tests.chain import mutations
+from tests.chain.driver import APPEAL_S, COUNCIL_LINE, GIVER, PHASE_S, Acts, Stage
+from tests.chain.expected_findings import HARMLESS, is_named
+from tests.chain.history import Story
 
 PINNED = parse_signers(COUNCIL_LINE)
 
@@ -277,9 +277,9 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_named(make_stage: Calla
 
 
 def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None:
-    told = dict(lies.about_views(honest, story.faulty, story.final))
+    told = dict(mutations.about_views(honest, story.faulty, story.final))
     for kind in set(get_args(Event)) - {RelaySkipped}:
-        told.update(lies.about_event(honest, kind))
+        told.update(mutations.about_event(honest, kind))
     assert len(told) > 300
     source, cache = FolderSource(story.stage.artifacts), Cache()
     said = {
@@ -306,18 +306,18 @@ def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None
 def test_what_happens_at_the_wrong_time_is_named(
     story: Story, honest: TaskFacts, kind: type[Event], later_s: int, fact: str
 ) -> None:
-    number = honest.events[lies.place_of(honest, kind)].block
+    number = honest.events[mutations.place_of(honest, kind)].block
     block = replace(honest.blocks[number], time_unix_s=honest.blocks[number].time_unix_s + later_s)
     assert wrong_in(story.stage, replace(honest, blocks={**honest.blocks, number: block})).fact == fact
 
 
 def test_money_for_a_task_that_has_begun_is_named(story: Story, honest: TaskFacts) -> None:
-    place = lies.place_of(honest, TaskEnded)
-    facts = lies.with_events(honest, place, honest.events[place].event, Funded(story.task, GIVER, 1))
+    place = mutations.place_of(honest, TaskEnded)
+    facts = mutations.with_events(honest, place, honest.events[place].event, Funded(story.task, GIVER, 1))
     assert wrong_in(story.stage, facts).fact == "whether a task that is funded has not begun"
 
 
 def test_the_first_wrong_fact_in_time_is_named(story: Story, honest: TaskFacts) -> None:
-    late = lies.with_events(honest, lies.place_of(honest, Waived))
-    wrong = wrong_in(story.stage, dict(lies.about_views(late, story.faulty))["Lens.roundOf.context"])
+    late = mutations.with_events(honest, mutations.place_of(honest, Waived))
+    wrong = wrong_in(story.stage, dict(mutations.about_views(late, story.faulty))["Lens.roundOf.context"])
     assert (wrong.round, wrong.fact) == (story.faulty, "Lens.roundOf.context")

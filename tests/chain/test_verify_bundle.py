@@ -24,7 +24,7 @@ from orchestrator.database import SqlDatabase
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from tests.chain.anvil import Anvil
-from tests.chain.stage import COUNCIL_LINE, GIVER, Acts, Stage
+from tests.chain.driver import COUNCIL_LINE, GIVER, Acts, Stage
 from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(

@@ -15,9 +15,9 @@ from typer.testing import CliRunner
 
 from collegium.verify import checks
 from collegium.verify.cli import app
+from tests.chain.driver import COUNCIL_LINE
+from tests.chain.history import Story
 from tests.chain.provider import tampering_proxy
-from tests.chain.stage import COUNCIL_LINE
-from tests.chain.story import Story
 from tests.chain.test_verify import changed, flip_one_byte
 from tests.chain.test_verify_endpoint import endpoint
 from tests.support.paths import REPOSITORY

@@ -18,11 +18,11 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import sort_addresses
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.views import calldata
-from tests.chain import lies
+from tests.chain import mutations
 from tests.chain.anvil import Anvil
+from tests.chain.driver import COUNCIL_LINE, FOUNDERS, GIVER, LATER_UNIX_S, Acts, Stage
+from tests.chain.history import Story
 from tests.chain.provider import tampering_proxy
-from tests.chain.stage import COUNCIL_LINE, FOUNDERS, GIVER, LATER_UNIX_S, Acts, Stage
-from tests.chain.story import Story
 from tests.chain.test_verify import PINNED, facts_of, verify, wrong_in
 from tests.chain.test_verify_signatures import known, one_round, replacing
 
@@ -170,7 +170,7 @@ def test_an_old_rotation_does_not_bring_a_stolen_key_back(stage: Stage) -> None:
     stage.rotate(stage.nodes[0])
     assert verify(stage, 1).wrong is None
     facts = facts_of(stage, 1)
-    wrong = wrong_in(stage, again(facts, lies.place_of(facts, SignerRotated)))
+    wrong = wrong_in(stage, again(facts, mutations.place_of(facts, SignerRotated)))
     assert wrong.fact == "the nonce of the rotation"
 
 
@@ -182,7 +182,7 @@ def again(facts: TaskFacts, place: int) -> TaskFacts:
 def test_an_old_admission_does_not_bring_a_dismissed_node_back(stage: Stage) -> None:
     stage.execute_action(governance_actions.Dismiss(node=stage.nodes[0]))
     facts = facts_of(stage, 1)
-    wrong = wrong_in(stage, again(facts, lies.place_of(facts, ActionExecuted)))
+    wrong = wrong_in(stage, again(facts, mutations.place_of(facts, ActionExecuted)))
     assert wrong.fact == "whether the governance action Admit is executed only once"
 
 
@@ -195,7 +195,7 @@ def test_an_order_needs_enough_different_members_of_its_time(story: Story) -> No
     for keys in ((member,), (member, member), (member, removed)):
         signatures = tuple(sign(bytes.fromhex(action.digest[2:]), key) for key in keys)
         forged = replace(action, signers=tuple(map(derive_address, keys)), signatures=signatures)
-        wrong = wrong_in(story.stage, lies.with_events(facts, place, forged))
+        wrong = wrong_in(story.stage, mutations.with_events(facts, place, forged))
         assert (wrong.fact, wrong.found) == ("the valid signatures of the governance action NameHelper", "1")
 
 

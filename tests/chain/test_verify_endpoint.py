@@ -20,9 +20,9 @@ from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
+from tests.chain.driver import GIVER, Stage
+from tests.chain.history import Story
 from tests.chain.provider import AnswerWithError, tampering_proxy
-from tests.chain.stage import GIVER, Stage
-from tests.chain.story import Story
 
 OTHER_HASH = "0x" + "77" * 32
 MAX_LOGS = 30

@@ -15,9 +15,9 @@ from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, attesting_context, committing_context
 from contracts.protocol.signatures import derive_address, new_private_key
+from tests.chain.driver import COUNCIL_LINE, Acts, Stage, adapter_file
+from tests.chain.history import Story
 from tests.chain.provider import Alter, tampering_proxy
-from tests.chain.stage import COUNCIL_LINE, Acts, Stage, adapter_file
-from tests.chain.story import Story
 from tests.chain.test_verify import PINNED, facts_of, verify
 
 

@@ -34,9 +34,9 @@ from contracts.protocol.events import Approved
 from contracts.protocol.governance_actions import CreateTask, Pause
 from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
-from tests.chain.lies import with_events
+from tests.chain.driver import COUNCIL_LINE, Acts, Stage
+from tests.chain.mutations import with_events
 from tests.chain.provider import AnswerWithError, tampering_proxy
-from tests.chain.stage import COUNCIL_LINE, Acts, Stage
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
 from tests.chain.test_verify import PINNED, changed, facts_of, wrong_in
 from tests.chain.test_verify_endpoint import endpoint

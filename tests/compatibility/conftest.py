@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.faults.scene import Scene, opened_scene
+from tests.faults.snapshot import Scene, opened_scene
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ from contracts.protocol.phase import Phase
 from tests.chain.provider import AWKWARD, KEY, Habits, running_provider
 from tests.compatibility.hardhat_node import hardhat_chain
 from tests.faults.hub import TASK, eventually
-from tests.faults.scene import Scene, opened_scene
+from tests.faults.snapshot import Scene, opened_scene
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 

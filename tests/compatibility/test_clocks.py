@@ -13,7 +13,7 @@ from collegium.chain.provider_check import check_provider
 from collegium.system.clock import SystemClock
 from tests.chain.provider import Habits, running_provider
 from tests.faults.hub import TASK, eventually
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 from tests.integration.deploy.hub.test_proxy import activated, calling, register
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig

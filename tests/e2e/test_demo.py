@@ -21,7 +21,7 @@ from contracts.task import TaskSpec
 from deploy.demo import random_llama
 from deploy.demo.layout import RunLayout
 from tests.hostile.attack import OVER_HTTP, attack
-from tests.hostile.running_copy import read_until, running_demo, wait_for_hub
+from tests.hostile.target import read_until, running_demo, wait_for_hub
 
 PROPOSERS = 2
 

@@ -9,7 +9,7 @@ import pytest
 
 from tests.faults.consortium import NODES
 from tests.faults.hub import PHASES
-from tests.faults.scene import Scene, cases, opened_scene
+from tests.faults.snapshot import Scene, cases, opened_scene
 
 TIMEOUT_S = 900
 ON_SQLITE = pytest.mark.parametrize("opened", ["sqlite"], indirect=True)

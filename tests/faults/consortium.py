@@ -14,7 +14,7 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.command import CONNECTION
 from tests.faults.hub import Hub, eventually
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 from tests.support.flower_rig import FlowerRig
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_rig import NETWORKS, Network

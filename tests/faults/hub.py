@@ -32,7 +32,7 @@ from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
 from tests.faults.chain import Chain
-from tests.faults.mortal import Death, run_worker, serve_api
+from tests.faults.killable import Death, run_worker, serve_api
 from tests.support.flower_rig import free_port
 from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
 from tests.support.views import Views
@@ -57,7 +57,7 @@ _PROCESSES = multiprocessing.get_context("forkserver")
 _PROCESSES.set_forkserver_preload(
     [
         "pytest",
-        "tests.faults.mortal",
+        "tests.faults.killable",
         "orchestrator.chain.lane",
         "orchestrator.chain.reader",
         "orchestrator.chain.rpc_health.endpoint",

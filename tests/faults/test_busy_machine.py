@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.faults.consortium import NODES, consortium
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 
 RUNNABLE_PER_CORE = 20
 TIMEOUT_S = 1200

@@ -4,8 +4,8 @@ import pytest
 
 from orchestrator.common.clock import SystemClock
 from tests.faults.conftest import ON_SQLITE
-from tests.faults.mortal import move_clock
-from tests.faults.scene import Scene
+from tests.faults.killable import move_clock
+from tests.faults.snapshot import Scene
 
 HOUR_S, DAY_S = 3_600, 86_400
 

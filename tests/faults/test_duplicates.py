@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from tests.faults.hub import ROUND
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 from tests.support.orchestrator_rig import BY_ADDRESS
 
 COPIES = 4

@@ -20,8 +20,8 @@ from contracts.protocol.signatures import derive_address
 from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, Later, eventually
-from tests.faults.mortal import Death
-from tests.faults.scene import PROPOSERS, THRESHOLD, Scene, cases
+from tests.faults.killable import Death
+from tests.faults.snapshot import PROPOSERS, THRESHOLD, Scene, cases
 from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 
 Side = Literal["before", "after"]

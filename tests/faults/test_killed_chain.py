@@ -9,7 +9,7 @@ import pytest
 
 from tests.faults.chain import MortalChain, mortal_chain
 from tests.faults.hub import PATIENCE_S, PHASES, REBROADCAST_S, Hub, eventually
-from tests.faults.scene import Scene, opened_scene
+from tests.faults.snapshot import Scene, opened_scene
 
 TRIES_AGAIN = "iteration failed"
 LOST_BLOCKS = (1, 2, 3)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.faults.consortium import NODES, Consortium, consortium
 from tests.faults.hub import PHASES
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 from tests.support.flower_rig import SUPERLINK
 
 

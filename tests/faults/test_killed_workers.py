@@ -8,8 +8,8 @@ import pytest
 from contracts.protocol import settlement
 from contracts.protocol.views import calldata
 from tests.faults.hub import CLOSED, TASK
-from tests.faults.mortal import Death
-from tests.faults.scene import PHASE_S, Scene, opened_scene
+from tests.faults.killable import Death
+from tests.faults.snapshot import PHASE_S, Scene, opened_scene
 
 LIVES_DEADLINE_S = 900.0
 MAX_RUNS = 3

@@ -8,7 +8,7 @@ from sqlalchemy import make_url
 
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import PHASES, eventually
-from tests.faults.scene import Scene, opened_scene
+from tests.faults.snapshot import Scene, opened_scene
 from tests.support.postgresql import PostgresqlServer, running_postgresql
 
 TICKS = 20

@@ -13,7 +13,7 @@ from tests.faults.hub import (
     Hub,
     eventually,
 )
-from tests.faults.scene import Scene, execute, task_of_one_round
+from tests.faults.snapshot import Scene, execute, task_of_one_round
 from tests.support.orchestrator_rig import NETWORKS, task_spec
 
 SECOND_TASK = TASK + 1

@@ -18,7 +18,7 @@ from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, DEEPEST_REORGANISATION, REBROADCAST_S, Hub, eventually
-from tests.faults.scene import Scene
+from tests.faults.snapshot import Scene
 
 ROUND_DEADLINE_S = 600.0
 FAILING = {"eth_sendRawTransaction", "eth_getTransactionReceipt", "eth_getBlockByNumber"}

@@ -4,11 +4,11 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from types import ModuleType
 
-from tests.hostile import hospital, network, stranger, thief
+from tests.hostile import hospital, network, stolen_token, unauthenticated
 from tests.hostile.attempts import Tally
-from tests.hostile.running_copy import RunningCopy
+from tests.hostile.target import RunningCopy
 
-OVER_HTTP = (stranger, thief, network)
+OVER_HTTP = (unauthenticated, stolen_token, network)
 EVERYBODY = (*OVER_HTTP, hospital)
 
 

@@ -11,7 +11,7 @@ from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.profile import NETWORK_NAMES
 from deploy.network.node_setup import ADMIN_KIT
 from tests.hostile.attempts import Tally
-from tests.hostile.running_copy import RunningCopy
+from tests.hostile.target import RunningCopy
 from tests.support.federation import another_kit, own_listener
 from tier_local.provisioning.kit import Kit
 

@@ -9,7 +9,7 @@ from contracts.protocol.messages import Approval, Domain, Revocation, Rotation
 from contracts.protocol.terms import Terms
 from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
-from tests.hostile.running_copy import HOSTILE, VICTIM, RunningCopy
+from tests.hostile.target import HOSTILE, VICTIM, RunningCopy
 from tier_global.keys import SigningKey
 
 NAME = "hostile network"

@@ -14,7 +14,7 @@ import pytest
 
 from deploy.demo.layout import RunLayout
 from tests.hostile.attack import EVERYBODY, attack
-from tests.hostile.running_copy import running_demo, wait_for_hub
+from tests.hostile.target import running_demo, wait_for_hub
 
 TIMES = 3
 MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000

@@ -17,7 +17,7 @@ from eth_abi.abi import encode
 
 from contracts.protocol import settlement
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
-from tests.chain.story import Story
+from tests.chain.history import Story
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import address
 

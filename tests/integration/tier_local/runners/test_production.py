@@ -29,8 +29,8 @@ from tests.support.federation import (
     with_code,
 )
 from tests.support.flower_rig import free_port
+from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
-from tests.support.willing_hospital import ATTACKS, FORGED
 from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
@@ -467,7 +467,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
     network = federation.network_file("willing.json", sites=sites, min_sites=1, reply_timeout_seconds=100)
     times_let_in = federation.times_let_in(willing.name)
     hostile = subprocess.Popen(
-        [sys.executable, "-m", "tests.support.willing_hospital", willing.folder, attack],
+        [sys.executable, "-m", "tests.support.hostile_participant", willing.folder, attack],
         cwd=REPOSITORY,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -23,7 +23,7 @@ from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import MAX_IDLE_S
 from tests.chain.anvil import Anvil
-from tests.chain.stage import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
+from tests.chain.driver import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
 
 
 @dataclass(frozen=True)

@@ -2,7 +2,7 @@
 
 from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
-from tests.hostile.running_copy import RunningCopy
+from tests.hostile.target import RunningCopy
 
 NAME = "thief of a token"
 ADDRESS = "127.0.0.67"

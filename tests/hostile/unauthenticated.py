@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 from orchestrator.web.access import permissions
 from tests.hostile.attempts import Tally
-from tests.hostile.running_copy import RunningCopy
+from tests.hostile.target import RunningCopy
 
 NAME = "stranger"
 ADDRESS = "127.0.0.66"
