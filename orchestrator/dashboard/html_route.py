@@ -163,8 +163,8 @@ def _require_own_origin(request: Request) -> None:
 
 def get_return_path(request: Request) -> str:
     """Return the local path that was requested before signing in, or `/` if it is missing or unsafe."""
-    wanted = request.cookies.get(RETURN_COOKIE, "")
-    return wanted if _RETURN_PATH.fullmatch(wanted) else "/"
+    return_path = request.cookies.get(RETURN_COOKIE, "")
+    return return_path if _RETURN_PATH.fullmatch(return_path) else "/"
 
 
 def _error_page(request: Request, error: OrchestratorError) -> Response:
@@ -185,7 +185,9 @@ def _sign_in_response(request: Request) -> Response:
     if request.method not in _SAFE_METHODS:
         return render(request, "sign_in/resubmit", 401, fields=request.state.form.multi_items())
     response = RedirectResponse("/login", 303)
-    wanted = request.url.path + (f"?{request.url.query}" if request.url.query else "")
-    if _RETURN_PATH.fullmatch(wanted):
-        response.set_cookie(RETURN_COOKIE, wanted, max_age=600, path="/login", httponly=True, samesite="lax")
+    return_path = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+    if _RETURN_PATH.fullmatch(return_path):
+        response.set_cookie(
+            RETURN_COOKIE, return_path, max_age=600, path="/login", httponly=True, samesite="lax"
+        )
     return response

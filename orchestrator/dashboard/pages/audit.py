@@ -48,7 +48,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
     state = ctx.services[AuditSelfCheck].state()
     with ctx.read_consortium() as consortium:
         nodes, tasks = consortium.nodes.values(), consortium.tasks.values()
-        wanted = AuditFilter(
+        audit_filter = AuditFilter(
             **search.model_dump(exclude={"since", "until", "before"}),
             since_unix_s=_day_start_unix_s(search.since) if search.since else None,
             until_unix_s=_day_start_unix_s(search.until) + DAY_S if search.until else None,
@@ -57,7 +57,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
             matching_tasks=tuple(each.task for each in tasks if text in (each.name or "").lower()),
             is_newest_first=True,
         )
-        page = search_log(consortium.unit, (search.before,) if search.before else None, _ROWS, wanted)
+        page = search_log(consortium.unit, (search.before,) if search.before else None, _ROWS, audit_filter)
         return ctx.render("audit", consortium=consortium, page=page, state=state)
 
 

@@ -65,30 +65,30 @@ def draft_task(
                 field="requested_nodes", code="too_few_groups", detail="select at least one network"
             )
         )
-    place, fault = _NAMES.index(step), preview.fault
+    index, fault = _NAMES.index(step), preview.fault
     invalid_index = next(
         (n for n, own in enumerate(STEPS.values()) if fault and fault.field in own), len(STEPS) - 1
     )
-    is_blocked = fault is not None and invalid_index <= place and go in ("next", "stay", "create")
-    place = (
+    is_blocked = fault is not None and invalid_index <= index and go in ("next", "stay", "create")
+    index = (
         invalid_index
         if is_blocked
-        else min(max(place + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
+        else min(max(index + {"next": 1, "back": -1}.get(go, 0), 0), len(STEPS) - 1)
     )
     with ctx.read_consortium() as consortium:
-        shown = {
+        variables = {
             "steps": _NAMES,
-            "step": _NAMES[place],
+            "step": _NAMES[index],
             "values": values,
             "preview": preview,
-            "fault": fault if is_blocked or place == len(STEPS) - 1 else None,
+            "fault": fault if is_blocked or index == len(STEPS) - 1 else None,
             "task_templates": consortium.unit[SpecRepository].task_templates(),
             "members": [each for each in consortium.nodes.values() if each.admitted],
             "has_treasury": ctx.services[Deployment].treasury is not None,
         }
     if go == "create" and draft is not None and fault is None:
-        return ctx.handle_form("tasks/new", lambda: get_action_path(drafts.create(draft).action), **shown)
-    return ctx.render("tasks/new", **shown)
+        return ctx.handle_form("tasks/new", lambda: get_action_path(drafts.create(draft).action), **variables)
+    return ctx.render("tasks/new", **variables)
 
 
 def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:

@@ -61,11 +61,11 @@ def invite(ctx: PageContextDep) -> Response:
         invite_file = Invite.without_secret(
             request.network, options.public_url, options.hub_ca, ctx.services[Deployment]
         )
-        made = ctx.services[EnrolmentService].invite(
+        created = ctx.services[EnrolmentService].invite(
             ctx.session, request.network, request.group, request.ttl_s
         )
         return ctx.render(
-            "networks/invite_created", invite=made, text=invite_file.to_json_with_secret(made.secret)
+            "networks/invite_created", invite=created, text=invite_file.to_json_with_secret(created.secret)
         )
 
     with ctx.read_consortium() as consortium:
