@@ -1,14 +1,13 @@
-# Collegium: every recipe, one line each in `make help`.
+# Collegium: development tasks. `make help` lists them.
 
 SHELL := /bin/bash
 PYTHON ?= $(firstword $(foreach name,python3.11 python3.12 python3.13,$(if $(shell $(name) -c 'print(1)' 2> /dev/null),$(name))) python3)
-# The CPU or CUDA build of torch comes from the index that pip is set up with; TORCH_INDEX adds another one, for
-# example the CPU-only index of the PyTorch project.
+# pip installs torch from its configured index. TORCH_INDEX adds another, such as PyTorch's CPU-only index.
 TORCH_INDEX ?=
 VENV := .venv
 BIN := $(VENV)/bin
 EVM := contracts/evm
-# The launcher that comes with forge ends with 0 whatever forge says: this one passes its end on.
+# Forge's npm launcher always exits with 0; this wrapper forwards the real exit code.
 FORGE := node script/forge.mjs
 
 SLITHER := $(CURDIR)/var/slither
@@ -20,7 +19,7 @@ WHEEL := dist/collegium-$(VERSION)-py3-none-any.whl
 
 SEED ?= 1
 INNER ?=
-# Only from make's command line: many environments define PROXY for another purpose.
+# Settable only on make's command line: many environments define PROXY for another purpose.
 PROXY :=
 FOLDER ?= var/demo
 PYTEST_ARGS ?=
@@ -34,18 +33,18 @@ ENGINE ?= podman
 BUILD_OPTIONS ?=
 IMAGES ?= hub node hospital
 
-# Hundreds of processes start in a run; with Python's compiled files kept, none compiles the sources again.
+# A run starts hundreds of Python processes. Keep the bytecode cache, so that they do not all recompile.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 
 .PHONY: help
 help: ## show this list
-	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-19s %s\n", $$1, $$2}'
+	@grep -hE '^[a-z][a-z0-9-]*:.*## ' $(MAKEFILE_LIST) | awk -F':.*## ' '{printf "  make %-22s %s\n", $$1, $$2}'
 
 $(VENV)/.ready: pyproject.toml constraints.txt
 	@test -x $(BIN)/pip || $(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))' || { \
-	  echo "error: Collegium needs Python 3.11, 3.12 or 3.13, and $(PYTHON) is none of them; set PYTHON=/path/to/python" >&2; \
+	  echo "error: Collegium needs Python 3.11, 3.12 or 3.13, but $(PYTHON) is another version; set PYTHON=/path/to/python" >&2; \
 	  exit 1; }
 	test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
 	$(BIN)/pip install --quiet --upgrade 'pip>=25'
@@ -60,17 +59,17 @@ $(VENV)/.ready: pyproject.toml constraints.txt
 setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.ready \
   $(OIDC_PROVIDER)/node_modules/.ready ## install everything: .venv and three node_modules
 
-# Installs those of the Debian packages $(1) that are missing.
+# Install the Debian packages $(1) if any is missing.
 require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
 
 TEST_PACKAGES := acl chromium iproute2 nginx-light pgbouncer postgresql systemd
 
 .PHONY: test-deps
-test-deps: s3-server ## install the programs without which some tests are skipped (Debian, as root; MinIO needs micromamba)
+test-deps: s3-server ## install the system programs that some tests need (Debian, as root; MinIO needs micromamba)
 	$(call require_packages,$(TEST_PACKAGES))
 
 .PHONY: s3-server
-s3-server: ## install MinIO into var/s3 for the tests of S3, with micromamba; without it they are skipped
+s3-server: ## install MinIO into var/s3 with micromamba; the S3 tests are skipped without it
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
 
 .PHONY: demo
@@ -81,95 +80,95 @@ demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-o
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test
-test: setup ## all checks, and all tests but the long ones below
+test: setup ## run all checks and the default test suites
 	$(MAKE) --jobs=2 --output-sync=target check test-contracts
 	$(MAKE) test-python
 
-# What takes longest comes first. The tests of a file stay together, because they share what is dear to make.
+# Slowest suites first. A file's tests run in one process, because they share expensive fixtures.
 TESTS := $(addprefix tests/,e2e integration faults chain browser/test_live.py property unit)
 
 .PHONY: test-python
-test-python: setup ## all Python tests but the long ones of faults; four side by side, as many of them wait
+test-python: setup ## run the Python tests in four processes, except the long fault-injection tests
 	$(BIN)/pytest -m 'not fault' --numprocesses 4 --dist loadfile --no-loadscope-reorder $(TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-dashboard
-test-dashboard: setup ## people's jobs in Chromium on the real contracts; every page by axe-core, keyboard and at 390 px
+test-dashboard: setup ## run user workflows in Chromium against real contracts; check every page with axe-core, by keyboard and at 390 px
 	$(BIN)/pytest --numprocesses 2 --dist loadfile tests/browser --ignore=tests/browser/test_live.py $(PYTEST_ARGS)
 
 .PHONY: test-faults
-test-faults: setup ## everything killed at every step, reorganisations, faults of RPC, disk, clock, database
-	$(MAKE) --jobs=3 --output-sync=target test-faults-of-the-worker test-faults-of-the-api test-faults-around-the-hub
-	$(MAKE) test-faults-of-networks
+test-faults: setup ## run all fault-injection tests: killed processes, reorganisations, RPC, disk, clock and database faults
+	$(MAKE) --jobs=3 --output-sync=target test-faults-worker test-faults-api test-faults-infra
+	$(MAKE) test-faults-networks
 	$(MAKE) test-faults-under-load
 
-# Side by side, because each is a chain of processes that wait for one another.
+# The first three fault suites run in parallel, because their processes mostly wait for each other.
 FAULTS := COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest
-FAULTS_OF_THE_WORKER := tests/faults/test_killed_workers.py
-FAULTS_OF_THE_API := tests/faults/test_killed_api.py tests/faults/test_reorganisations.py
-FAULTS_OF_NETWORKS := tests/e2e/test_misbehaving_networks.py
-FAULTS_UNDER_LOAD := tests/faults/test_busy_machine.py
+WORKER_FAULTS := tests/faults/test_killed_workers.py
+API_FAULTS := tests/faults/test_killed_api.py tests/faults/test_reorganisations.py
+NETWORK_FAULTS := tests/e2e/test_misbehaving_networks.py
+LOAD_FAULTS := tests/faults/test_busy_machine.py
 
-.PHONY: test-faults-of-the-worker
-test-faults-of-the-worker: setup ## the worker killed at every commit of a round
-	$(FAULTS) $(FAULTS_OF_THE_WORKER) $(PYTEST_ARGS)
+.PHONY: test-faults-worker
+test-faults-worker: setup ## kill the worker at every commit of a round
+	$(FAULTS) $(WORKER_FAULTS) $(PYTEST_ARGS)
 
-.PHONY: test-faults-of-the-api
-test-faults-of-the-api: setup ## the API killed at every commit and in every upload; reorganisations
-	$(FAULTS) $(FAULTS_OF_THE_API) $(PYTEST_ARGS)
+.PHONY: test-faults-api
+test-faults-api: setup ## kill the API at every commit and during uploads; test chain reorganisations
+	$(FAULTS) $(API_FAULTS) $(PYTEST_ARGS)
 
-.PHONY: test-faults-around-the-hub
-test-faults-around-the-hub: setup ## the other faults: of chain, Flower's daemons, RPC, disk, clock, database, launcher, hospitals
-	$(FAULTS) tests/faults $(addprefix --ignore=,$(FAULTS_OF_THE_WORKER) $(FAULTS_OF_THE_API) $(FAULTS_UNDER_LOAD)) $(PYTEST_ARGS)
-	$(FAULTS) tests/integration tests/e2e --ignore=$(FAULTS_OF_NETWORKS) -m fault $(PYTEST_ARGS)
+.PHONY: test-faults-infra
+test-faults-infra: setup ## inject faults into the chain, Flower daemons, RPC, disk, clock, database, demo and hospitals
+	$(FAULTS) tests/faults $(addprefix --ignore=,$(WORKER_FAULTS) $(API_FAULTS) $(LOAD_FAULTS)) $(PYTEST_ARGS)
+	$(FAULTS) tests/integration tests/e2e --ignore=$(NETWORK_FAULTS) -m fault $(PYTEST_ARGS)
 
-.PHONY: test-faults-of-networks
-test-faults-of-networks: setup ## networks that poison, are late or send a broken file, through the real tiers
-	$(FAULTS) $(FAULTS_OF_NETWORKS) $(PYTEST_ARGS)
+.PHONY: test-faults-networks
+test-faults-networks: setup ## test networks that poison, are late or submit a broken file, through both real tiers
+	$(FAULTS) $(NETWORK_FAULTS) $(PYTEST_ARGS)
 
 .PHONY: test-faults-under-load
-test-faults-under-load: setup ## a round while 20 other processes for each core compute; alone, because it slows down all others
-	$(FAULTS) $(FAULTS_UNDER_LOAD) $(PYTEST_ARGS)
+test-faults-under-load: setup ## run a round with 20 busy processes per core; run this alone, as it slows everything else
+	$(FAULTS) $(LOAD_FAULTS) $(PYTEST_ARGS)
 
 .PHONY: test-network
-test-network: setup ## the whole on hosts of their own (network namespaces, as root), cables cut while a task runs
+test-network: setup ## partition the network while a task runs (network namespaces, as root)
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
 
 DEPLOY_PACKAGES := acl iproute2 nginx-light postgresql python3-venv
 
 .PHONY: test-deploy
-test-deploy: setup ## the commands of docs/how-to/deploy-hub.md and deploy-network.md, on machines of their own (namespaces, as root; installs packages)
+test-deploy: setup ## run the commands of docs/how-to/deploy-hub.md and deploy-network.md in isolated machines (namespaces, as root; installs packages)
 	$(call require_packages,$(DEPLOY_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
 
 CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
 
 .PHONY: test-containers
-test-containers: setup s3-server $(TOOLS)/.ready ## the release's files, and the commands of docs/how-to/containers.md with podman (as root; installs packages)
+test-containers: setup s3-server $(TOOLS)/.ready ## check the release files and run the commands of docs/how-to/containers.md with podman (as root; installs packages)
 	$(call require_packages,$(CONTAINER_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy/containers $(PYTEST_ARGS)
 
 .PHONY: test-hostile
-test-hostile: setup ## a running copy under attack by a stranger, a thief, a network and a hospital; says what it cost
+test-hostile: setup ## attack a running demo as an unauthenticated client, a token thief, a network and a hospital; print the resource cost
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/hostile $(PYTEST_ARGS)
 
 .PHONY: test-compatibility
-test-compatibility: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## providers with habits, Hardhat's node, proxies, private authorities, wrong clocks
+test-compatibility: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## test RPC provider quirks, Hardhat, proxies, private CAs and clock skew
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_client.py tests/compatibility $(PYTEST_ARGS)
 
 .PHONY: test-fast
-test-fast: setup ## unit and property tests only
+test-fast: setup ## run only the unit and property tests
 	$(BIN)/pytest tests/unit tests/property $(PYTEST_ARGS)
 
 .PHONY: test-contracts
-test-contracts: setup ## the Solidity tests (Forge, with fuzzing)
+test-contracts: setup ## run the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## measure against targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: check
-check: setup ## format, lint, types, import directions
+check: setup ## check formatting, lint, types and import rules
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	cd $(EVM) && $(FORGE) fmt --check
@@ -177,7 +176,7 @@ check: setup ## format, lint, types, import directions
 	$(BIN)/lint-imports
 
 .PHONY: check-deep
-check-deep: setup ## 10,000 fuzz runs, long invariant sequences, 2,000 x 200 calls of the differential test, models of four families, all of the hub and every fault on both databases; hours
+check-deep: setup ## run the exhaustive suites (hours): 10,000 fuzz runs, long invariant sequences, 2,000 x 200 differential calls, four model families, hub and fault tests on both databases
 	cd $(EVM) && FOUNDRY_PROFILE=deep $(FORGE) test --offline
 	COLLEGIUM_DEEP=1 $(BIN)/pytest --timeout=14400 tests/chain/test_protocol_differential.py
 	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/test_orchestrator_*.py tests/integration/tier_local/training/test_real_models.py
@@ -192,43 +191,43 @@ coverage: setup ## run the Python tests with branch coverage (subprocesses are n
 	$(MAKE) test-python PYTEST_ARGS='--cov --cov-report=term --cov-report=html:var/coverage/html $(PYTEST_ARGS)'
 
 .PHONY: coverage-contracts
-coverage-contracts: setup ## branch and line coverage of the contracts
+coverage-contracts: setup ## report branch and line coverage of the contracts
 	cd $(EVM) && $(FORGE) coverage --offline --no-match-coverage '^(test|script|node_modules)/' \
 	  --no-match-contract 'Gas|Invariants' --report summary
 
 .PHONY: gas-snapshot
-gas-snapshot: setup ## measure transactions on Anvil and rewrite the committed gas figures
+gas-snapshot: setup ## measure transactions on Anvil and update the committed gas snapshot
 	$(BIN)/python -m tests.bench.gas
 
 .PHONY: slither
-slither: setup ## static analysis of the contracts, in an environment of its own
+slither: setup ## run static analysis on the contracts, in a separate virtual environment
 	test -x $(SLITHER)/bin/slither || $(PYTHON) -m venv $(SLITHER)
 	$(SLITHER)/bin/pip install --quiet 'slither-analyzer==0.11.6'
 	cd $(EVM) && PATH="$(CURDIR)/$(EVM)/node_modules/.bin:$$PATH" $(SLITHER)/bin/slither . --config-file slither.config.json --fail-high
 
 .PHONY: format
-format: setup ## format Python and Solidity, fix what ruff can fix
+format: setup ## format Python and Solidity, and apply ruff's automatic fixes
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 	cd $(EVM) && $(FORGE) fmt
 
 .PHONY: openapi
-openapi: setup ## rewrite docs/openapi.json, the committed description of the REST API
+openapi: setup ## regenerate docs/openapi.json, the OpenAPI schema of the REST API
 	$(BIN)/python -m tests.support.api_description
 
 .PHONY: pictures
-pictures: setup ## a picture of every page of the dashboard, into docs/pictures; needs Chromium, and looks best with the font Inter
+pictures: setup ## take screenshots of the dashboard into docs/pictures (needs Chromium; best with the Inter font)
 	$(BIN)/python -m tests.browser.pictures
 
 .PHONY: tables
-tables: setup ## write the pages that are made from the code
+tables: setup ## regenerate the reference pages that are derived from the code
 	$(BIN)/python -m tier_local.nvflare_patches.message_rules > docs/reference/nvflare-messages.md
 	$(BIN)/python -m collegium.cli.reference > docs/reference/cli.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
 	$(BIN)/python -m deploy.network.reference > docs/reference/network-settings.md
 
 .PHONY: artifacts
-artifacts: setup ## compile the contracts and rewrite the committed ABI and bytecode
+artifacts: setup ## compile the contracts and update the committed ABI and bytecode
 	cd $(EVM) && npm run --silent artifacts
 
 .PHONY: explorer-input
@@ -240,7 +239,7 @@ $(TOOLS)/.ready: deploy/tools.txt
 	$(TOOLS)/bin/pip install --quiet -r $<
 	touch $@
 
-# setuptools would pack what an older build left in build/. With a fixed date, the same sources give the same file.
+# Remove build/ first, or setuptools packs stale files. The fixed date makes the wheel reproducible.
 .PHONY: wheel
 wheel: $(DASHBOARD)/node_modules/.ready ## build the wheel into dist/, with the dashboard's browser libraries
 	rm -rf build dist/*.whl
@@ -248,9 +247,9 @@ wheel: $(DASHBOARD)/node_modules/.ready ## build the wheel into dist/, with the 
 	rm -rf build
 
 .PHONY: release
-release: $(addprefix sbom-,hub node hospital verify) ## the wheel, and an SBOM (CycloneDX) for each role, in dist/
+release: $(addprefix sbom-,hub node hospital verify) ## build the wheel and a CycloneDX SBOM for each role into dist/
 
-# Of what is really installed: the wheel with one extra, in an empty environment.
+# The SBOM lists what is actually installed: the wheel with one extra, in an empty environment.
 sbom-%: wheel $(TOOLS)/.ready
 	$(PYTHON) -m venv --clear --without-pip var/release/$*
 	$(TOOLS)/bin/pip --python var/release/$* install --quiet --no-compile \
@@ -259,12 +258,12 @@ sbom-%: wheel $(TOOLS)/.ready
 	  --output-file dist/collegium-$(VERSION)-$*.cdx.json
 
 .PHONY: images
-images: wheel ## build the images of hub, node and hospital; IMAGES=hub, ENGINE=docker, BUILD_OPTIONS=…
+images: wheel ## build the hub, node and hospital container images; IMAGES=hub, ENGINE=docker, BUILD_OPTIONS=…
 	for role in $(IMAGES); do \
 	  $(ENGINE) build $(BUILD_OPTIONS) --file deploy/containers/Containerfile --target $$role \
 	    --tag localhost/collegium-$$role:$(VERSION) . || exit; \
 	done
 
 .PHONY: clean
-clean: ## remove what runs and builds left behind; keeps the environment and the model cache
+clean: ## remove run and build output; keep the virtual environment and the model cache
 	rm -rf var/demo var/release dist $(EVM)/out $(EVM)/cache .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

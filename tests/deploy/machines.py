@@ -104,7 +104,7 @@ def _machine(folder: Path, host: Host, known: Mapping[str, str]) -> Iterator[Mac
         with machine.file("/etc/hosts").open("a") as file:
             file.writelines(f"{address} {name}\n" for name, address in known.items())
         for name in ("apt-get", "systemctl"):
-            shutil.copy(Path(__file__).with_name(f"stand_in_{name}"), machine.file(f"/usr/local/sbin/{name}"))
+            shutil.copy(Path(__file__).with_name(f"fake_{name}"), machine.file(f"/usr/local/sbin/{name}"))
         _check_out(machine.file(SOURCES))
         yield machine
     # An environment with torch has some gigabytes.
