@@ -57,7 +57,7 @@ $(VENV)/.ready: pyproject.toml constraints.txt
 
 .PHONY: setup
 setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.ready \
-  $(OIDC_PROVIDER)/node_modules/.ready ## install everything: .venv and three node_modules
+  $(OIDC_PROVIDER)/node_modules/.ready ## install all dependencies into .venv and three node_modules folders
 
 # Install the Debian packages $(1) if any is missing.
 require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }

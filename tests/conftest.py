@@ -88,9 +88,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
     kinds = getattr(item, "callspec", None)
-    if kinds is not None and "opened" in kinds.params:
+    if kinds is not None and "initial" in kinds.params:
         # A fault takes minutes. Those of one kind of database only have no other case.
-        kind = kinds.params["opened"]
+        kind = kinds.params["initial"]
         (other,) = set(KINDS) - {kind}
         is_on_both = item.nodeid.replace(kind, other) in cases
         may_go = is_on_both and item.get_closest_marker("quick") is None

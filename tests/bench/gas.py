@@ -56,7 +56,7 @@ class Chain:
 
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil
-        self.accounts: list[Any] = anvil.ask("eth_accounts")
+        self.accounts: list[Any] = anvil.rpc("eth_accounts")
         self.abis: dict[str, dict[str, Any]] = {}
         self.addresses: dict[str, str] = {}
         self.costs: dict[str, list[int]] = defaultdict(list)
@@ -87,7 +87,7 @@ class Chain:
         """Call a view; one value comes as such, more as a tuple."""
         call = {"to": self.addresses[contract], "data": self._data(contract, function, arguments)}
         types = get_abi_output_types(self.abis[contract][function])
-        values = decode(types, bytes.fromhex(self.anvil.ask("eth_call", call, "latest")[2:]))
+        values = decode(types, bytes.fromhex(self.anvil.rpc("eth_call", call, "latest")[2:]))
         return values[0] if len(values) == 1 else values
 
     def round(self) -> dict[str, Any]:
@@ -108,7 +108,7 @@ class Chain:
         message = keccak(keccak(text=f"{name}({named})") + encode(types, fields))
         kind = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"
         domain = (keccak(text=kind), keccak(text="Collegium"), keccak(text="2"))
-        chain_id = int(self.anvil.ask("eth_chainId"), 16)
+        chain_id = int(self.anvil.rpc("eth_chainId"), 16)
         where = encode(
             ["bytes32", "bytes32", "bytes32", "uint256", "address"],
             [*domain, chain_id, self.addresses[contract]],
@@ -124,7 +124,7 @@ class Chain:
         transaction = {"from": self.accounts[sender], "data": data, "gas": hex(20_000_000)}
         if to is not None:
             transaction["to"] = to
-        receipt = self._receipt(self.anvil.ask("eth_sendTransaction", transaction))
+        receipt = self._receipt(self.anvil.rpc("eth_sendTransaction", transaction))
         if int(receipt["status"], 16) != 1:
             raise RuntimeError(f"a transaction of the benchmark reverted: {receipt['transactionHash']}")
         return receipt
@@ -132,7 +132,7 @@ class Chain:
     def _receipt(self, transaction_hash: str) -> dict[str, Any]:
         give_up = time.monotonic() + RECEIPT_TIMEOUT_S
         while time.monotonic() < give_up:
-            receipt: dict[str, Any] | None = self.anvil.ask("eth_getTransactionReceipt", transaction_hash)
+            receipt: dict[str, Any] | None = self.anvil.rpc("eth_getTransactionReceipt", transaction_hash)
             if receipt is not None:
                 return receipt
             time.sleep(0.01)
@@ -179,7 +179,7 @@ def _deploy(chain: Chain) -> None:
     randomness = chain.deploy("BlockhashRandomness")
     chain.deploy("Settlement")
     registry = chain.deploy("Registry", chain.accounts[COUNCIL], chain.accounts[RELAYER])
-    sent = int(chain.anvil.ask("eth_getTransactionCount", chain.accounts[DEPLOYER], "latest"), 16)
+    sent = int(chain.anvil.rpc("eth_getTransactionCount", chain.accounts[DEPLOYER], "latest"), 16)
     tasks = chain.deploy("Tasks", registry, get_create_address(chain.accounts[DEPLOYER], Nonce(sent + 1)), 60)
     rounds = chain.deploy("Rounds", registry, tasks, randomness)
     chain.deploy("Lens", rounds)
@@ -215,7 +215,7 @@ def _pay_in(chain: Chain, nodes: Iterable[str]) -> None:
 def _pay_out(chain: Chain) -> None:
     chain.send(RELAYER, "Treasury", "book", TASK, label="booking")
     chain.send(COUNCIL, "Tasks", "cancel", TASK)
-    chain.anvil.ask("evm_increaseTime", 2 * DAY_S)
+    chain.anvil.rpc("evm_increaseTime", 2 * DAY_S)
     for group in range(1, NODES + 1):
         chain.send(RELAYER, "Treasury", "claim", TASK, group, label="claim")
 

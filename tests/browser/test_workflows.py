@@ -98,13 +98,15 @@ class Consortium:
         return "--deployment", str(self.folder / "deployment.json")
 
     def evaluate(self, number: int, correct: int) -> None:
-        digest = self.hub.ask("GET", f"/v1/tasks/1/rounds/{number}").json()["aggregate_digest"]
+        digest = self.hub.request("GET", f"/v1/tasks/1/rounds/{number}").json()["aggregate_digest"]
         strata = [
             {"name": "skin", "records": 100, "correct": correct},
             {"name": "eyes", "records": 100, "correct": 50},
         ]
         body = {"name": "test", "digest": digest, "records": 200, "correct": correct + 50, "loss_nats": 1.0}
-        response = self.hub.ask("POST", f"/v1/tasks/1/rounds/{number}/evaluations", body | {"strata": strata})
+        response = self.hub.request(
+            "POST", f"/v1/tasks/1/rounds/{number}/evaluations", body | {"strata": strata}
+        )
         assert response.is_success, response.text
 
 
@@ -118,7 +120,7 @@ def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> It
         world.artifacts.mkdir(exist_ok=True)
         (folder / "deployment.json").write_bytes(world.deployment.to_json())
         template = make_spec(world.store(INITIAL_ADAPTER), "template")
-        assert hub.ask("PUT", f"/v1/task-templates/{world.store(template.canonical_bytes())}").is_success
+        assert hub.request("PUT", f"/v1/task-templates/{world.store(template.canonical_bytes())}").is_success
         with served(hub.app, port):
             yield Consortium(hub, f"http://localhost:{port}", folder, tabs)
             tabs.close()
@@ -289,7 +291,7 @@ def test_a_fault_is_explained_and_its_fine_waived(
 def test_an_operator_sees_its_sites_what_left_them_and_its_points(
     consortium: Consortium, operator: Page
 ) -> None:
-    made = consortium.hub.ask(
+    made = consortium.hub.request(
         "POST", "/v1/tokens", {"name": "node", "role": "operator", "node": NEWCOMER.address}
     )
     consortium.hub.tokens["operator"], sites = made.json()["secret"], f"/v1/nodes/{NEWCOMER.address}/sites"
@@ -298,8 +300,8 @@ def test_an_operator_sees_its_sites_what_left_them_and_its_points(
     }
     sent = {"kind": "update", "count": 3, "size_bytes": 600, "last_unix_s": int(time.time()), "with_noise": 0}
     summary = {"spec_digest": consortium.world.specs[1].digest, "totals": [sent], "privacy": None}
-    assert consortium.hub.ask("PUT", sites, status, "operator").is_success
-    assert consortium.hub.ask(
+    assert consortium.hub.request("PUT", sites, status, "operator").is_success
+    assert consortium.hub.request(
         "PUT", f"{sites}/North/egress", {"tasks": [summary], "budget": None}, "operator"
     ).is_success
     follow(operator, "Your network")
@@ -332,9 +334,9 @@ def test_an_admin_compares_models_takes_one_home_and_prints_the_report(
 
 def test_after_a_withdrawal_a_task_goes_on_from_the_model_before(consortium: Consortium, admin: Page) -> None:
     first = next(iter(consortium.world.nodes))
-    token = consortium.hub.ask("POST", "/v1/tokens", {"name": "n", "role": "operator", "node": first}).json()[
-        "secret"
-    ]
+    token = consortium.hub.request(
+        "POST", "/v1/tokens", {"name": "n", "role": "operator", "node": first}
+    ).json()["secret"]
     page = consortium.tabs.open(consortium.url)
     page.goto("/withdrawals/new")
     page.get_by_text("Other sign-in options").click()

@@ -30,7 +30,7 @@ class Anvil:
     rpc_url: str
     pid: int
 
-    def ask(self, method: str, *parameters: object) -> Any:
+    def rpc(self, method: str, *parameters: object) -> Any:
         """One JSON-RPC call."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
         # Plain http: loading certificates would take longer than the call.
@@ -40,29 +40,29 @@ class Anvil:
 
     def mine(self, blocks: int = 1) -> None:
         """Seal empty blocks."""
-        self.ask("anvil_mine", hex(blocks))
+        self.rpc("anvil_mine", hex(blocks))
 
     def pass_time(self, seconds: int) -> None:
         """Let chain time pass, and seal a block at the new time."""
-        self.ask("evm_increaseTime", seconds)
+        self.rpc("evm_increaseTime", seconds)
         self.mine()
 
     @contextmanager
     def undone(self) -> Iterator[None]:
         """After the block, the chain is as before it: much quicker than deploying again."""
-        snapshot = self.ask("evm_snapshot")
+        snapshot = self.rpc("evm_snapshot")
         try:
             yield
         finally:
-            self.ask("anvil_dropAllTransactions")
-            self.ask("evm_revert", snapshot)
-            self.ask("evm_setAutomine", True)
+            self.rpc("anvil_dropAllTransactions")
+            self.rpc("evm_revert", snapshot)
+            self.rpc("evm_setAutomine", True)
             # The next base fee is not undone: a block shows it.
             self.mine()
 
     def give_gas(self, address: str) -> None:
         """Let an account pay for its transactions."""
-        self.ask("anvil_setBalance", address, hex(10**21))
+        self.rpc("anvil_setBalance", address, hex(10**21))
 
 
 @contextmanager

@@ -69,7 +69,7 @@ class Twins:
 
         self._compare("Rounds", views.calldata("Rounds", "relay", items), one_by_one)
 
-    def refused(self, contract: ContractName, data: bytes, error: str) -> None:
+    def assert_reverts(self, contract: ContractName, data: bytes, error: str) -> None:
         """A call that no state allows."""
         assert _outcome(lambda: self.chain.send(self._addresses[contract], data, FUNDERS[0])) == error
         self.reached[error] += 1

@@ -274,13 +274,13 @@ class Stage:
     def play(self, task: int, number: int, acts: Acts, *, until: Phase | None = None) -> int:
         """Play a drawn round to its close, or until it enters a phase; returns its number."""
         while not (phase := self.view(task, number).phase).closed and phase is not until:
-            self.answer(task, number, acts)
+            self.submit_phase(task, number, acts)
             if not self.views.read(bool, "Rounds", "isDue", task):
                 self.rpc("evm_increaseTime", PHASE_S + 1)
             self.rounds("advance", task)
         return number
 
-    def answer(self, task: int, number: int, acts: Acts) -> None:
+    def submit_phase(self, task: int, number: int, acts: Acts) -> None:
         """Relay, in one batch, all that nodes say in the round's phase."""
         view = self.view(task, number)
         match view.phase:

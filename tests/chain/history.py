@@ -84,7 +84,7 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
 
     paused = stage.play(task, stage.open_round(task), Acts(), until=Phase.REVEALING)
     assert dismissed not in stage.view(task, paused).seats, "it has to wait out the notice"
-    stage.answer(task, paused, Acts(hiding_voters=frozenset({rotating})))
+    stage.submit_phase(task, paused, Acts(hiding_voters=frozenset({rotating})))
     stage.execute_action(Pause(task=task))
     stage.execute_action(Unpause(task=task))
     _lose_a_seed(stage, other_task)
@@ -97,7 +97,7 @@ def tell(anvil: Anvil, artifacts: Path) -> Story:
     stage.play(task, last, Acts())
     _book(stage, task)
     stage.execute_action(Unpause(task=other_task))
-    stage.answer(other_task, stage.open_round(other_task), Acts())
+    stage.submit_phase(other_task, stage.open_round(other_task), Acts())
     stage.execute_action(NameHelper(helper=GIVER))
     stage.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
     stage.send("Tasks", "expire", other_task)

@@ -49,20 +49,20 @@ class HubFolder:
         self.anvil.give_gas(derive_address(key))
         return derive_address(key)
 
-    def envelope(self, *arguments: object) -> tuple[int, Any]:
+    def invoke(self, *arguments: object) -> tuple[int, Any]:
         """A command's exit code and answer."""
         command = [*map(str, arguments), "--config", str(self.config), "--json"]
         result = CliRunner().invoke(app, command, catch_exceptions=False)
         return result.exit_code, json.loads(result.stdout or json.dumps(result.stderr))
 
-    def done(self, *arguments: object) -> Any:
+    def run(self, *arguments: object) -> Any:
         """The data of a command that succeeds."""
-        code, answer = self.envelope(*arguments)
+        code, answer = self.invoke(*arguments)
         assert code == 0, answer
         return answer["data"]
 
-    def refused(self, code: int, *arguments: object) -> str:
+    def run_failing(self, code: int, *arguments: object) -> str:
         """The sentence of a command that ends with this code."""
-        found, answer = self.envelope(*arguments)
+        found, answer = self.invoke(*arguments)
         assert found == code, answer
         return str(answer["error"]["message"])

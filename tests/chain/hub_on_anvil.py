@@ -54,7 +54,7 @@ class Hub:
         )
         self.worker.indexer.run_once()
 
-    def ask(self, method: str, path: str, body: Any = None, role: str = "admin") -> httpx.Response:
+    def request(self, method: str, path: str, body: Any = None, role: str = "admin") -> httpx.Response:
         """One request."""
         return self.client.request(
             method, path, json=body, headers={"Authorization": f"Bearer {self.tokens[role]}"}
@@ -62,16 +62,16 @@ class Hub:
 
     def submit(self, file: GovernanceActionFile, role: str = "auditor") -> str:
         """Hand in an order; its status, or the code of the refusal."""
-        answer = self.ask("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
+        answer = self.request("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
         return str(answer.json()["status" if answer.is_success else "code"])
 
     def get_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """An order as the hub has it."""
         return GovernanceActionResponse.model_validate(
-            self.ask("GET", f"/v1/governance-actions/{file.action.digest}").json()
+            self.request("GET", f"/v1/governance-actions/{file.action.digest}").json()
         )
 
-    def turn(self) -> None:
+    def step(self) -> None:
         """Some seconds pass, a block is made, and the worker works."""
         self.clock.unix_s += 10
         self.world.anvil.mine()
@@ -81,7 +81,7 @@ class Hub:
         """Work until an order has a status."""
 
         def has_it() -> bool:
-            self.turn()
+            self.step()
             return self.get_action(file).status == status
 
         wait_until(has_it, f"the order to be {status}")
@@ -91,7 +91,7 @@ class Hub:
 @contextmanager
 def hub_on(world: World, folder: Path) -> Iterator[Hub]:
     """A new hub; afterwards the chain is as it was before."""
-    with world.anvil.undone():
+    with world.anvil.rolled_back():
         hub = Hub(world, folder)
         with hub.client:
             yield hub

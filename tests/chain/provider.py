@@ -105,7 +105,7 @@ class Provider:
     """Changes a request before the node sees it."""
     url: str = ""
     exchanges: int = 0
-    asked: Counter[str] = field(default_factory=Counter)
+    requests_by_method: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     released: threading.Event = field(default_factory=threading.Event)
     # Plain http: loading certificates would take longer than most tests.
@@ -128,7 +128,7 @@ class Provider:
             return self._refusal_of_batch(requests)
         if self._is_over_quota(len(requests)):
             return _Reply(self._error({}, -32005, "request count exceeded"), 429, habits.retry_after)
-        self.asked.update(each["method"] for each in requests)
+        self.requests_by_method.update(each["method"] for each in requests)
 
         def answered(answer: Callable[[Json], Json]) -> _Reply:
             return _Reply([*map(answer, requests)] if is_batch else answer(request))

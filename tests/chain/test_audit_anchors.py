@@ -109,7 +109,7 @@ def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 @pytest.fixture
 def log(world: World, tmp_path: Path) -> Iterator[Log]:
     log = Log(world, tmp_path)
-    with world.anvil.undone():
+    with world.anvil.rolled_back():
         yield log
     log.database.close()
 
@@ -200,13 +200,13 @@ def test_what_anybody_else_anchors_does_not_count(anchored: Log) -> None:
     stranger = world.payer
     stranger.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
     assert anchored.verify()[0] == 0
-    code, words = anchored.verify("--from-database", "--anchored-by", stranger.sender)
-    assert (code, "rewritten" in words) == (1, True)
+    code, said = anchored.verify("--from-database", "--anchored-by", stranger.sender)
+    assert (code, "rewritten" in said) == (1, True)
 
 
 def test_a_log_as_it_was_written_is_fine(anchored: Log) -> None:
-    code, words = anchored.verify()
-    assert (code, re.findall(r"\d+", words)) == (0, ["12", "10", "2"])
+    code, said = anchored.verify()
+    assert (code, re.findall(r"\d+", said)) == (0, ["12", "10", "2"])
 
 
 def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
@@ -221,12 +221,12 @@ def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
         return read_epochs(*arguments)
 
     monkeypatch.setattr(commands, "_read_epochs", after_one_more)
-    code, words = anchored.verify()
-    assert (code, re.findall(r"\d+", words)) == (0, ["17", "17", "3"])
+    code, said = anchored.verify()
+    assert (code, re.findall(r"\d+", said)) == (0, ["17", "17", "3"])
 
 
 @pytest.mark.parametrize(
-    ("statements", "words"),
+    ("statements", "fragment"),
     [
         (["UPDATE audit_log SET principal = 'nobody' WHERE number = 4"], "row 4 was edited"),
         (["UPDATE audit_log SET time_unix_s = -1 WHERE number = 12"], "row 12 was edited"),

@@ -45,7 +45,7 @@ def _no_coordinator_check(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
-    return {each["name"]: each for each in hub.envelope("hub", "doctor")[1]["data"]["checks"]}
+    return {each["name"]: each for each in hub.invoke("hub", "doctor")[1]["data"]["checks"]}
 
 
 def verify(stage: Stage, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
@@ -72,10 +72,10 @@ def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Pa
             deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0])
         hub = HubFolder(tmp_path / "hub", anvil)
         hub.give_relayer()
-        assert "Cancun" in hub.refused(1, "hub", "init", *hub.options(), *COUNCIL)
+        assert "Cancun" in hub.run_failing(1, "hub", "init", *hub.options(), *COUNCIL)
         check = doctor_checks(hub)["rpc_url, EVM version"]
         assert (check["state"], "Cancun" in check["detail"]) == ("failed", True)
-        assert anvil.ask("eth_blockNumber") == "0x0"
+        assert anvil.rpc("eth_blockNumber") == "0x0"
 
 
 def test_cancun_is_enough_and_a_refused_probe_is_not_called_an_old_evm(tmp_path: Path) -> None:
@@ -126,7 +126,7 @@ def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         hub = HubFolder(folder / "hub", anvil)
         hub.give_relayer()
         council = [*(f"--member={derive_address(key)}" for key in FOUNDERS), "--threshold=2"]
-        hub.done(
+        hub.run(
             "hub", "init", *hub.options(), *council, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
         )
         stage = Stage(anvil, folder / "artifacts", deployment=hub.settings.deployment())
@@ -198,12 +198,12 @@ def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
     ids=["no code", "returns nothing", "reverts", "always ready", "unknown status"],
 )
 def test_what_is_no_source_of_randomness_costs_no_gas(anvil: Anvil, code: str) -> None:
-    with anvil.undone():
-        anvil.ask("anvil_setCode", GIVER, code)
-        before = anvil.ask("eth_blockNumber")
+    with anvil.rolled_back():
+        anvil.rpc("anvil_setCode", GIVER, code)
+        before = anvil.rpc("eth_blockNumber")
         with pytest.raises(ContractRevertError, match="IRandomness"):
             deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=GIVER)
-        assert anvil.ask("eth_blockNumber") == before
+        assert anvil.rpc("eth_blockNumber") == before
 
 
 # Arbitrum and Orbit
@@ -289,7 +289,7 @@ def test_the_hub_deploys_and_plays_a_round_on_an_arbitrum_like_chain(tmp_path: P
     with running_anvil(tmp_path / "anvil.log") as anvil, arbitrum_proxy(anvil.rpc_url) as url:
         hub = HubFolder(tmp_path / "hub", replace(anvil, rpc_url=url))
         hub.give_relayer()
-        hub.done("hub", "init", *hub.options(), *COUNCIL)
+        hub.run("hub", "init", *hub.options(), *COUNCIL)
         checks = doctor_checks(hub)
         assert [each for each in checks.values() if each["state"] == "failed"] == []
         assert "Arbitrum" in checks["randomness"]["detail"]

@@ -59,7 +59,7 @@ def _desk(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
     Path("deployment.json").write_bytes(world.deployment.to_json())
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", "deployment.json")
     monkeypatch.setenv("COLLEGIUM_RPC_URL", world.anvil.rpc_url)
-    with world.anvil.undone():
+    with world.anvil.rolled_back():
         yield
 
 
@@ -145,7 +145,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
     with serving(hub) as url:
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
-        monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.turn())
+        monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.step())
         assert set(done("council members")["members"]) == set(MEMBERS)
         digest = done(create)["action"]
         with hub.database.read() as unit:
@@ -202,7 +202,7 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
     task, silent = world.create_task(rounds=1), next(iter(world.nodes))
     world.play_round(task, Script(silent_voters=frozenset({silent})))
     done("treasury settle --task 1 --key-file payer")
-    hub.turn()
+    hub.step()
     for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
         file = world.signed(call)
         assert hub.submit(file) == "sending"

@@ -10,7 +10,7 @@ from tests.support.paths import REPOSITORY
 EVM = REPOSITORY / "contracts" / "evm"
 
 
-@pytest.mark.parametrize(("source", "is_well"), [("contract A {}\n", True), ("contract  A{ }", False)])
+@pytest.mark.parametrize(("source", "is_formatted"), [("contract A {}\n", True), ("contract  A{ }", False)])
 def test_what_forge_refuses_fails(tmp_path: Path, source: str, is_well: bool) -> None:
     file = tmp_path / "A.sol"
     file.write_text(source)

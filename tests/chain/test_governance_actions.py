@@ -51,14 +51,14 @@ def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
 
 
 def drafted(hub: Hub, **changes: object) -> GovernanceActionFile:
-    answer = hub.ask("POST", "/v1/nodes", REQUEST | changes)
+    answer = hub.request("POST", "/v1/nodes", REQUEST | changes)
     assert answer.status_code == 202, answer.text
     return GovernanceActionResponse.model_validate(answer.json()).file
 
 
 def waiting(hub: Hub) -> list[str]:
     return [
-        each["action"] for each in hub.ask("GET", "/v1/governance-actions?status=waiting").json()["items"]
+        each["action"] for each in hub.request("GET", "/v1/governance-actions?status=waiting").json()["items"]
     ]
 
 
@@ -66,17 +66,17 @@ def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World
     nonce, file = world.lane.next_nonce(), drafted(hub)
     assert drafted(hub) == file
     assert [hub.submit(file.signed(A)), hub.submit(file.signed(A), "admin")] == ["waiting"] * 2
-    hub.turn()
+    hub.step()
     assert (waiting(hub), world.lane.next_nonce()) == ([file.action.digest], nonce)
     body = {"member": MEMBERS[2], "signature": file.signed(C).signatures[MEMBERS[2]]}
-    answer = hub.ask("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
+    answer = hub.request("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
     assert answer.json()["status"] == "sending"
     assert set(hub.until(file, "executed").signed) == {MEMBERS[0], MEMBERS[2]}
-    assert hub.ask("GET", f"/v1/nodes/{NODE}").json()["name"] == "aurora"
-    rows = hub.ask("GET", "/v1/audit").json()["items"]
+    assert hub.request("GET", f"/v1/nodes/{NODE}").json()["name"] == "aurora"
+    rows = hub.request("GET", "/v1/audit").json()["items"]
     assert [row["operation"] for row in rows] == ["admit_node", "submit_action", "sign_action"]
     assert (drafted(hub).action, hub.submit(file.signed(B), "admin")) == (file.action, "executed")
-    hub.turn()
+    hub.step()
     assert (waiting(hub), world.lane.next_nonce()) == ([], nonce + 1)
 
 
@@ -90,7 +90,7 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
     for wrong in (*twins, "0x", world.signed(ADMIT).signatures[MEMBERS[0]]):
         assert hub.submit(file.with_signature(MEMBERS[0], wrong)) == "bad_signature"
     for member in (MEMBERS[1], NODE):
-        answer = hub.ask(
+        answer = hub.request(
             "POST",
             f"/v1/governance-actions/{file.action.digest}/signatures",
             {"member": member, "signature": good},
@@ -103,25 +103,25 @@ def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: Worl
     key = "0x" + "42" * 32
     owner = ScriptedNode(derive_address(key), key, ADMIT.group)
     world.admit(owner.address, owner.group)
-    hub.turn()
-    assert hub.ask("POST", "/v1/nodes", REQUEST).json()["code"] == "consent_missing"
+    hub.step()
+    assert hub.request("POST", "/v1/nodes", REQUEST).json()["code"] == "consent_missing"
 
     world.send_as_owner(owner, "consent", GroupConsent, member=NODE, signer=NODE)
-    hub.turn()
+    hub.step()
     assert hub.submit(world.signed(Admit(node=NODE, signer=WALLET, group=owner.group))) == "consent_missing"
     file = drafted(hub)
     hub.submit(file.signed(A).signed(B))
     hub.until(file, "executed")
 
     world.execute_action(Dismiss(node=NODE))
-    hub.turn()
+    hub.step()
     assert hub.submit(world.signed(ADMIT)) == "consent_missing", "a consent is good for one admission"
 
 
 def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -> None:
     for call in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
         world.execute_action(call)
-    hub.turn()
+    hub.step()
     for call, code in (
         (Admit(node=NODE, signer=WALLET, group=9), "conflict"),
         (Dismiss(node=WALLET), "unknown_node"),
@@ -137,14 +137,14 @@ def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -
             hub.submit(GovernanceActionFile(action=action.model_copy(update=change)), "admin")
             == "invalid_governance_action"
         )
-    assert hub.ask("GET", "/v1/governance-actions").json()["items"] == []
+    assert hub.request("GET", "/v1/governance-actions").json()["items"] == []
 
 
 def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, world: World) -> None:
     mistyped = drafted(hub, node=WALLET)
     for other in (REQUEST, REQUEST | {"node": WALLET, "group": 2}):
-        assert hub.ask("POST", "/v1/nodes", other).status_code == 409
-    assert hub.ask("DELETE", f"/v1/governance-actions/{mistyped.action.digest}").status_code == 204
+        assert hub.request("POST", "/v1/nodes", other).status_code == 409
+    assert hub.request("DELETE", f"/v1/governance-actions/{mistyped.action.digest}").status_code == 204
     file = drafted(hub)
     world.anvil.pass_time(actions.DRAFT_TTL_S + 1)
     hub.until(file, "expired")
@@ -172,10 +172,10 @@ def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> 
 
 def signed_by_a_wallet(hub: Hub, world: World) -> GovernanceActionFile:
     world.execute_action(SetMember(member=WALLET, is_member=True, threshold=2))
-    hub.turn()
+    hub.step()
     file = world.signed(ADMIT, [A]).with_signature(WALLET, "0x")
     for code, expected in ((SAYS_NOTHING, "bad_signature"), (SAYS_YES, "sending")):
-        world.anvil.ask("anvil_setCode", WALLET, code)
+        world.anvil.rpc("anvil_setCode", WALLET, code)
         assert hub.submit(file) == expected
     return file
 
@@ -186,7 +186,7 @@ def test_a_member_may_be_a_wallet(hub: Hub, world: World) -> None:
 
 def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -> None:
     file = signed_by_a_wallet(hub, world)
-    world.anvil.ask("anvil_setCode", WALLET, SAYS_NOTHING)
+    world.anvil.rpc("anvil_setCode", WALLET, SAYS_NOTHING)
     assert hub.until(file, "refused").error == "WrongSignature"
     assert hub.submit(file.signed(B)) == "sending"
     assert set(hub.until(file, "executed").signed) == set(MEMBERS[:2])
@@ -195,12 +195,12 @@ def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -
 def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, world: World) -> None:
     file = signed_by_a_wallet(hub, world)
     nonce = world.lane.next_nonce()
-    world.anvil.ask("evm_setAutomine", False)
+    world.anvil.rpc("evm_setAutomine", False)
     for _ in range(8):
-        world.anvil.ask("anvil_setCode", WALLET, SAYS_YES)
+        world.anvil.rpc("anvil_setCode", WALLET, SAYS_YES)
         hub.submit(file, "admin")
         hub.worker.outbox.run_once()
-        world.anvil.ask("anvil_setCode", WALLET, SAYS_NOTHING)
+        world.anvil.rpc("anvil_setCode", WALLET, SAYS_NOTHING)
         world.anvil.mine()
     assert (hub.get_action(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
 
@@ -211,7 +211,7 @@ def test_an_order_that_a_reorganisation_takes_away_comes_back(
 ) -> None:
     file, nonce = world.signed(ADMIT), world.lane.next_nonce()
     hub.submit(file)
-    with world.anvil.undone():
+    with world.anvil.rolled_back():
         if past_the_hub:
             world.payer.execute(file)
         assert hub.until(file, "executed").error is None
@@ -226,15 +226,15 @@ def test_an_order_that_a_reorganisation_takes_away_comes_back(
 
 def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: World) -> None:
     world.execute_action(CreateTask(terms=DEFAULT_TERMS))
-    hub.turn()
+    hub.step()
     file = world.signed(Pause(task=1))
     hub.submit(file)
     world.execute_action(Pause(task=1))
     assert hub.until(file, "refused").error == "TaskPaused"
     world.execute_action(Unpause(task=1))
-    hub.turn()
+    hub.step()
     assert [hub.submit(file), hub.submit(file, "admin")] == ["refused", "sending"]
-    assert hub.ask("DELETE", f"/v1/governance-actions/{file.action.digest}").status_code == 409
+    assert hub.request("DELETE", f"/v1/governance-actions/{file.action.digest}").status_code == 409
 
 
 def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
@@ -245,8 +245,8 @@ def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
     assert [hub.submit(file) for file in files[:3]] == ["waiting", "waiting", "conflict"]
     assert [hub.submit(file, "admin") for file in files[2:]] == ["waiting", "waiting", "conflict"]
     assert hub.submit(files[2].signed(B)) == "sending"
-    first = hub.ask("GET", "/v1/governance-actions?status=waiting&limit=2").json()
-    rest = hub.ask("GET", f"/v1/governance-actions?status=waiting&cursor={first['next_cursor']}").json()
+    first = hub.request("GET", "/v1/governance-actions?status=waiting&limit=2").json()
+    rest = hub.request("GET", f"/v1/governance-actions?status=waiting&cursor={first['next_cursor']}").json()
     assert [each["action"] for each in first["items"] + rest["items"]] == [
         files[at].action.digest for at in (3, 1, 0)
     ]

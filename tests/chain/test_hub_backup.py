@@ -43,7 +43,7 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
     hub = HubFolder(folder, anvil)
     hub.give_relayer()
-    hub.done("hub", "init", *hub.options(), *COUNCIL, *options)
+    hub.run("hub", "init", *hub.options(), *COUNCIL, *options)
     open_artifacts(hub.settings).put(DIGEST, [ARTIFACT])
     return hub
 
@@ -91,22 +91,22 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
         audit_local_operation(hub.settings, "before")
         assert worker.anchoring.run_once() is not None
         audit_local_operation(hub.settings, "last_saved")
-        saved = hub.done(*VERIFY)["rows"]
-        hub.done("hub", "backup", "--out", backup, "--keys-out", keys)
+        saved = hub.run(*VERIFY)["rows"]
+        hub.run("hub", "backup", "--out", backup, "--keys-out", keys)
         audit_local_operation(hub.settings, "lost")
         anchored = anchor_all(hub, worker)
-        assert "stop it first" in hub.refused(3, "hub", "restore", backup, "--replace")
+        assert "stop it first" in hub.run_failing(3, "hub", "restore", backup, "--replace")
     relayer = hub.settings.relayer_key().read_bytes().strip()
     assert not any(relayer in file.read_bytes() for file in backup.rglob("*") if file.is_file())
 
     shutil.rmtree(hub.folder)
-    assert "--keys" in hub.refused(2, "hub", "restore", backup)
-    assert "--replace" in hub.refused(3, "hub", "restore", backup, "--keys", keys)
+    assert "--keys" in hub.run_failing(2, "hub", "restore", backup)
+    assert "--replace" in hub.run_failing(3, "hub", "restore", backup, "--keys", keys)
     with monkeypatch.context() as patch, pytest.raises(Killed):  # noqa: PT012
         patch.setattr(restore, "migrate", _die)
-        hub.done("hub", "restore", backup, "--replace")
-    assert "`collegium hub restore`" in hub.refused(2, "hub", "init")
-    hub.done("hub", "restore", backup)
+        hub.run("hub", "restore", backup, "--replace")
+    assert "`collegium hub restore`" in hub.run_failing(2, "hub", "init")
+    hub.run("hub", "restore", backup)
 
     assert open_artifacts(hub.settings).read(DIGEST, 100) == ARTIFACT
     with closing(open_database(hub.settings)) as database:
@@ -114,12 +114,12 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
         assert tokens.authenticate(old_token) is None
         assert tokens.authenticate((hub.settings.token_folder / "admin").read_text().strip()) is not None
     lost = f"--accept-gap {saved + 1}-{anchored}"
-    assert lost in hub.refused(3, *VERIFY)
-    assert lost in hub.refused(3, *VERIFY, "--accept-gap", f"{saved + 2}-{anchored}")
+    assert lost in hub.run_failing(3, *VERIFY)
+    assert lost in hub.run_failing(3, *VERIFY, "--accept-gap", f"{saved + 2}-{anchored}")
     with worker_of(hub) as worker:
         assert anchor_all(hub, worker) > anchored
-    assert hub.done(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
-    hub.done("projection", "check")
+    assert hub.run(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
+    hub.run("projection", "check")
 
 
 def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
@@ -127,17 +127,17 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
     anvil.give_gas(world.lane.sender)
     world.execute_action(Admit(node=node, signer=node, group=1))
-    hub.done("dashboard-link", "--user", "Ada", "--new-admin")
+    hub.run("dashboard-link", "--user", "Ada", "--new-admin")
     with worker_of(hub) as worker:
         worker.indexer.run_once()
         with worker.outbox.database.write() as unit:
             require_not_dismissed(unit, node)
             unit.add(PasskeyRecord(1, "laptop", b"id", b"key", 0, 0))
             unit.add(Subscription("https://receiver.test/secret-path", [], b"salt", 0, 0))
-    hub.done("hub", "backup", "--out", backup)
+    hub.run("hub", "backup", "--out", backup)
     world.execute_action(Dismiss(node=node))
 
-    report = str(hub.done("hub", "restore", backup, "--replace"))
+    report = str(hub.run("hub", "restore", backup, "--replace"))
     assert all(each in report for each in ("Ada", "dashboard-link", "receiver.test"))
     assert "secret-path" not in report
     # No worker has run since the restore.
@@ -145,7 +145,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
         assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
         with pytest.raises(NotAllowedError):
             require_not_dismissed(unit, node)
-    hub.done("dashboard-link", "--user", "Ada")
+    hub.run("dashboard-link", "--user", "Ada")
 
 
 def _die(*_: object) -> None:
@@ -157,20 +157,20 @@ def test_what_is_damaged_is_named_and_an_upgrade_saves_first(anvil: Anvil, tmp_p
     unit = hub.folder / "systemd" / "collegium-api.service"
     made = unit.read_text()
     unit.write_text("of the version before")
-    hub.done("hub", "upgrade")
+    hub.run("hub", "upgrade")
     assert unit.read_text() == made
     (before,) = (hub.folder / "backups").iterdir()
-    hub.done("hub", "restore", before, "--replace")
-    assert hub.done(*VERIFY)["gaps"] == []
+    hub.run("hub", "restore", before, "--replace")
+    assert hub.run(*VERIFY)["gaps"] == []
 
     (stored,) = hub.settings.artifact_folder.glob(f"*/{DIGEST[2:]}")
     stored.write_bytes(b"rotten")
-    assert DIGEST in hub.refused(1, "hub", "backup", "--out", backup)
-    assert "exists" in hub.refused(2, "hub", "backup", "--out", backup)
-    assert "--keys-out" in hub.refused(
+    assert DIGEST in hub.run_failing(1, "hub", "backup", "--out", backup)
+    assert "exists" in hub.run_failing(2, "hub", "backup", "--out", backup)
+    assert "--keys-out" in hub.run_failing(
         2, "hub", "backup", "--out", tmp_path / "a", "--keys-out", tmp_path / "a/keys"
     )
     with (backup / "database.sqlite3").open("ab") as file:
         file.write(b"\0")
-    assert "damaged" in hub.refused(2, "hub", "restore", backup, "--replace")
-    assert "not a backup" in hub.refused(2, "hub", "restore", tmp_path, "--replace")
+    assert "damaged" in hub.run_failing(2, "hub", "restore", backup, "--replace")
+    assert "not a backup" in hub.run_failing(2, "hub", "restore", tmp_path, "--replace")

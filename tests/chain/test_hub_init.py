@@ -38,7 +38,7 @@ def files_of(hub: HubFolder) -> dict[Path, tuple[bytes, int]]:
 
 
 def failures(hub: HubFolder) -> dict[str, str]:
-    code, answer = hub.envelope("hub", "doctor")
+    code, answer = hub.invoke("hub", "doctor")
     found = {each["name"]: each["detail"] for each in answer["data"]["checks"] if each["state"] == "failed"}
     assert (code, answer["ok"]) == ((1, False) if found else (0, True))
     return found
@@ -46,24 +46,24 @@ def failures(hub: HubFolder) -> dict[str, str]:
 
 def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) -> None:
     options = [*hub.options(), *COUNCIL]
-    said = hub.refused(1, *INIT, *options)
+    said = hub.run_failing(1, *INIT, *options)
     relayer = chain.read_relayer_address(hub.settings)
     (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
-    hub.anvil.ask("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
-    assert len(hub.done(*INIT)["created"]) == 1
+    hub.anvil.rpc("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
+    assert len(hub.run(*INIT)["created"]) == 1
     assert hub.settings.deployment().min_phase_s == 600
     before = files_of(hub)
-    assert hub.done(*INIT, *options)["created"] == []
-    assert "rpc_url" in hub.refused(2, *INIT, "--rpc-url=http://elsewhere")
+    assert hub.run(*INIT, *options)["created"] == []
+    assert "rpc_url" in hub.run_failing(2, *INIT, "--rpc-url=http://elsewhere")
     assert files_of(hub) == before
     hub.anvil.give_gas(relayer)
     assert failures(hub) == {}
 
     admin = hub.settings.token_folder / "admin"
     admin.unlink()
-    assert hub.done(*INIT)["created"] == [f"the admin's token: {admin}"]
+    assert hub.run(*INIT)["created"] == [f"the admin's token: {admin}"]
     hub.settings.relayer_key().unlink()
-    assert "name_helper" in hub.refused(2, *INIT)
+    assert "name_helper" in hub.run_failing(2, *INIT)
 
 
 class Killed(BaseException):
@@ -84,11 +84,11 @@ def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch:
         patch.setattr(os, "replace", rename_or_die)
         while not (hub.folder / "deployment.json").exists():
             try:
-                hub.done(*INIT, *options)
+                hub.run(*INIT, *options)
             except Killed:
                 continue
     assert len(died_at) > 15
-    checks = hub.done("hub", "doctor")["checks"]
+    checks = hub.run("hub", "doctor")["checks"]
     assert {each["name"] for each in checks if each["state"] != "ok"} <= {"users", "hub", "disk"}
 
 
@@ -106,13 +106,13 @@ def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
         ((*one, "--database-url=mysql://x"), "neither"),
         ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "PEM"),
     ):
-        code, answer = hub.envelope(*INIT, *options, *rest)
+        code, answer = hub.invoke(*INIT, *options, *rest)
         assert (code > 0, words in answer["error"]["message"], hub.config.exists()) == (True, True, False), (
             answer
         )
-    assert "relayer" in hub.refused(2, *INIT, *options, *one, f"--member={relayer}")
-    assert "no token" in hub.refused(3, *INIT, *one, f"--token={NO_CONTRACT}")
-    assert hub.anvil.ask("eth_getTransactionCount", relayer, "latest") == "0x0"
+    assert "relayer" in hub.run_failing(2, *INIT, *options, *one, f"--member={relayer}")
+    assert "no token" in hub.run_failing(3, *INIT, *one, f"--token={NO_CONTRACT}")
+    assert hub.anvil.rpc("eth_getTransactionCount", relayer, "latest") == "0x0"
 
 
 def test_the_doctor_finds_what_would_stop_the_hub(
@@ -120,11 +120,11 @@ def test_the_doctor_finds_what_would_stop_the_hub(
 ) -> None:
     first = HubFolder(tmp_path / "first", hub.anvil)
     first.give_relayer()
-    first.done(*INIT, *first.options(), *COUNCIL)
+    first.run(*INIT, *first.options(), *COUNCIL)
     wrong = tmp_path / "wrong.json"
     wrong.write_bytes(first.settings.deployment().model_copy(update={"lens": NO_CONTRACT}).to_json())
-    assert "code of Lens" in hub.refused(2, *INIT, *hub.options(), f"--deployment={wrong}")
-    hub.done(*INIT, f"--deployment={first.settings.deployment_file}")
+    assert "code of Lens" in hub.run_failing(2, *INIT, *hub.options(), f"--deployment={wrong}")
+    hub.run(*INIT, f"--deployment={first.settings.deployment_file}")
 
     require_program("nginx")
     # Building Flower's bundle takes seconds, and the other tests do it.

@@ -33,9 +33,9 @@ def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 @pytest.fixture
 def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
     """Transactions wait until the returned function seals a block."""
-    anvil.ask("evm_setAutomine", False)
-    yield lambda: anvil.ask("evm_mine")
-    anvil.ask("evm_setAutomine", True)
+    anvil.rpc("evm_setAutomine", False)
+    yield lambda: anvil.rpc("evm_mine")
+    anvil.rpc("evm_setAutomine", True)
     anvil.mine()
 
 

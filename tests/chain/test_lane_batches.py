@@ -35,9 +35,9 @@ def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 @pytest.fixture
 def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
     """Transactions wait until the returned function seals a block."""
-    anvil.ask("evm_setAutomine", False)
-    yield lambda: anvil.ask("evm_mine")
-    anvil.ask("evm_setAutomine", True)
+    anvil.rpc("evm_setAutomine", False)
+    yield lambda: anvil.rpc("evm_mine")
+    anvil.rpc("evm_setAutomine", True)
     anvil.mine()
 
 
@@ -57,10 +57,10 @@ def signed_commits(world: World) -> list[RelayCommit]:
 def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
     world: World, paused_mining: Callable[[], None]
 ) -> None:
-    world.anvil.ask("evm_setAutomine", True)
+    world.anvil.rpc("evm_setAutomine", True)
     signed = signed_commits(world)
     wrong = RelayCommit(signed[0].message, signed[1].signature)
-    world.anvil.ask("evm_setAutomine", False)
+    world.anvil.rpc("evm_setAutomine", False)
     lane = world.lane
     calls = [wrong, *signed, signed[0]]
     batch = lane.sign_batch(calls, lane.next_nonce())
@@ -110,7 +110,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     nonce = lane.next_nonce()
     first = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
     lane.broadcast(first)
-    anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
+    anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
     paused_mining()
     assert lane.receipt(first.hash) is None
     fees = replacement_fees(first.fees, lane.market(), 10**15)
@@ -127,7 +127,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     assert world.tasks.functions.taskCount().call() == before + 1
     with pytest.raises(NonceUsedError):
         lane.broadcast(first)
-    anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(10**9))
+    anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(10**9))
 
 
 def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path) -> None:

@@ -116,7 +116,7 @@ class Players:
         is_taken = self.twins.execute(action, signers, signatures)
         if self.chance(0.1):
             self.twins.execute(action, signers, signatures)
-            self.twins.refused(call.CONTRACT, call.calldata, "OnlyCouncil")
+            self.twins.assert_reverts(call.CONTRACT, call.calldata, "OnlyCouncil")
         return is_taken
 
     def govern(self, task: Task) -> None:
@@ -240,16 +240,16 @@ class Players:
         else:
             drawn = state.proposers if state.phase <= Phase.OPENING else state.voters
             turnout = self.mostly(self.pick(1, 1, 1, 0.8), 0, 0.5)
-            self.answer(task, state.phase, [node for node in drawn if self.chance(turnout)])
+            self.submit_phase(task, state.phase, [node for node in drawn if self.chance(turnout)])
             if not self.twins.send("Rounds", "advance", task.number):
                 self.wait_until(state.deadline_unix_s + self.pick(0, 1, 1))
 
     def stray(self, task: Task) -> None:
         """Anybody's message, as a rule of the present phase."""
         phase = task.latest.phase if task.latest.phase in FUNCTIONS else self.pick(*FUNCTIONS)
-        self.answer(task, self.mostly(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
+        self.submit_phase(task, self.mostly(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
 
-    def answer(self, task: Task, phase: Phase, nodes: list[str]) -> None:
+    def submit_phase(self, task: Task, phase: Phase, nodes: list[str]) -> None:
         calls = []
         for node in nodes:
             message = self.message(task, phase, node)
@@ -393,7 +393,7 @@ def play(seed: int) -> Counter[str]:
         ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
         ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownAction"),
     ):
-        players.twins.refused(contract, views.calldata(contract, *call), error)
+        players.twins.assert_reverts(contract, views.calldata(contract, *call), error)
     for state in (state for task in players.reference.tasks.values() for state in task.rounds):
         found = (
             state.phase,
@@ -435,7 +435,7 @@ def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:
     players.go_on(task)
     players.go_on(task)
     for phase in FUNCTIONS:
-        players.answer(task, phase, list(task.latest.asked_and_answered()[0]))
+        players.submit_phase(task, phase, list(task.latest.asked_and_answered()[0]))
         assert players.twins.send("Rounds", "advance", task.number)
     assert (task.latest.phase, len(task.latest.opened), len(task.latest.reveals)) == (Phase.FINAL, 16, 64)
     players.wind_up()

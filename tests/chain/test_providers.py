@@ -53,7 +53,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
     }
 
 
-@pytest.mark.parametrize("habits", HABITS.values(), ids=HABITS)
+@pytest.mark.parametrize("quirks", HABITS.values(), ids=HABITS)
 def test_everybody_reads_the_same_through_it(played: World, habits: Habits) -> None:
     with running_provider(played.anvil.rpc_url, habits) as provider:
         assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
@@ -81,17 +81,17 @@ def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
 
 
 @pytest.mark.parametrize(
-    "habits", [Habits(base_fee="none"), Habits(base_fee="zero"), AWKWARD], ids=["none", "zero", "no tip"]
+    "quirks", [Habits(base_fee="none"), Habits(base_fee="zero"), AWKWARD], ids=["none", "zero", "no tip"]
 )
 def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text(RICH_KEYS[1])
-    with played.anvil.undone(), running_provider(played.anvil.rpc_url, habits) as provider:
+    with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, habits) as provider:
         lane = open_lane(provider.url, played.deployment, key)
         first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
         assert lane.replacement(first, first.fees) == first
-        played.anvil.ask("evm_setAutomine", False)
+        played.anvil.rpc("evm_setAutomine", False)
         lane.broadcast(first)
         second = lane.replacement(first, Fees(2 * first.fees.max_wei, 2 * first.fees.tip_wei))
         lane.broadcast(second)
@@ -129,7 +129,7 @@ def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None
 def test_a_short_quota_is_waited_for_and_nothing_is_asked_twice(played: World) -> None:
     with running_provider(played.anvil.rpc_url, Habits(requests_a_second=5, retry_after=None)) as provider:
         assert len(Rpc(provider.url).headers(range(10))) == 10
-    assert provider.asked == {"eth_getBlockByNumber": 10}
+    assert provider.requests_by_method == {"eth_getBlockByNumber": 10}
 
 
 def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World) -> None:

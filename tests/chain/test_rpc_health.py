@@ -116,7 +116,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
 
 
 @pytest.mark.parametrize(
-    ("alter", "words", "is_disputed"),
+    ("alter", "fragment", "is_disputed"),
     [
         (honest, None, False),
         (other_chain, "is chain 1", False),

@@ -123,7 +123,7 @@ def test_an_open_round_of_two_seats_is_checked_as_far_as_it_goes(make_stage: Cal
         verdict = verify(stage, task)
         assert (verdict.wrong, verdict.rounds[-1].phase) == (None, phase)
         if Phase.REQUESTED < phase < Phase.FINAL:
-            stage.answer(task, number, Acts())
+            stage.submit_phase(task, number, Acts())
             assert verify(stage, task).wrong is None
         if not phase.closed:
             stage.rounds("advance", task)

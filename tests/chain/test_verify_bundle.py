@@ -133,7 +133,7 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
 
 
 @pytest.mark.parametrize(
-    ("change", "code", "words"),
+    ("change", "code", "fragment"),
     [
         (with_log(lambda log: log.replace(b"ada", b"eve", 1)), 1, "row 1 was edited"),
         (with_log(lambda log: log + b"[" * 100_000), 1, "line 9 "),
@@ -179,7 +179,7 @@ def test_options_that_do_not_go_with_a_bundle(scene: Scene) -> None:
 
 
 def test_a_bundle_from_before_a_round_accuses_nobody(scene: Scene) -> None:
-    with scene.stage.anvil.undone():
+    with scene.stage.anvil.rolled_back():
         scene.stage.play(1, scene.stage.open_round(1), Acts())
         code, said = scene.verify(scene.bundle)
     assert (code, "outdated" in said) == (2, True), said

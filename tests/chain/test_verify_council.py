@@ -224,9 +224,9 @@ def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(stage: Stage) -> None:
 def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
     anvil: Anvil, make_stage: Callable[..., Stage]
 ) -> None:
-    snapshot = anvil.ask("evm_snapshot")
+    snapshot = anvil.rpc("evm_snapshot")
     real = make_stage(groups=())
-    anvil.ask("evm_revert", snapshot)
+    anvil.rpc("evm_revert", snapshot)
     forged = make_stage(founders=FORGERS)
     assert forged.deployment == real.deployment
     task, _ = one_round(forged)
@@ -276,9 +276,9 @@ def test_a_model_that_hidden_attestations_may_have_rejected_is_said_to_be_open(
     (note,) = verdict.notes
     assert note.startswith("round 2: whether the endpoint hides attestations")
     # Where it is the true chain, nodes go on from that model. One alone may be the forger's ally.
-    stage.answer(1, stage.open_round(1), Acts(silent_proposers=frozenset(stage.nodes[1:])))
+    stage.submit_phase(1, stage.open_round(1), Acts(silent_proposers=frozenset(stage.nodes[1:])))
     assert verify(stage, 1).unconfirmed_rounds == (2,)
-    stage.answer(1, 3, Acts())
+    stage.submit_phase(1, 3, Acts())
     verdict = verify(stage, 1)
     assert (verdict.wrong, verdict.notes) == (None, ())
 

@@ -40,11 +40,11 @@ HOSTILE = (Answer.BURN, Answer.REVERT, Answer.SHORT, Answer.OTHER_WORD)
 
 def deploy_wallet(anvil: Anvil, owner: str, answer: Answer = Answer.HONEST) -> str:
     """The address of a new wallet, for which its owner's key signs. The chain must make blocks by itself."""
-    account = anvil.ask("eth_accounts")[0]
+    account = anvil.rpc("eth_accounts")[0]
     data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(answer)]).hex()
-    sent = anvil.ask("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
+    sent = anvil.rpc("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
     deadline_s = time.monotonic() + _MINED_TIMEOUT_S
-    while (receipt := anvil.ask("eth_getTransactionReceipt", sent)) is None:
+    while (receipt := anvil.rpc("eth_getTransactionReceipt", sent)) is None:
         assert time.monotonic() < deadline_s, "the wallet was not deployed in time"
         time.sleep(0.05)
     assert receipt["status"] == "0x1", receipt

@@ -16,8 +16,8 @@ START_TIMEOUT_S = 300.0
 
 
 class _Node(Anvil):
-    def ask(self, method: str, *parameters: object) -> Any:
-        return super().ask(method.replace("anvil_", "hardhat_"), *parameters)
+    def rpc(self, method: str, *parameters: object) -> Any:
+        return super().rpc(method.replace("anvil_", "hardhat_"), *parameters)
 
 
 class _HardhatChain(Chain):

@@ -46,7 +46,7 @@ def play_a_round(scene: Scene, url: str) -> None:
         assert KEY not in (hub.folder / "worker.log").read_text() + verdict.model_dump_json()
 
 
-@pytest.mark.parametrize("habits", PROVIDERS.values(), ids=PROVIDERS)
+@pytest.mark.parametrize("quirks", PROVIDERS.values(), ids=PROVIDERS)
 def test_a_round_behind_a_provider(opened: Scene, habits: Habits) -> None:
     with running_provider(opened.chain.anvil.rpc_url, habits) as provider:
         play_a_round(opened, provider.url)

@@ -50,7 +50,7 @@ class Consortium:
         """As it may come from a machine with Windows."""
         assert self.rig.tls is not None
         self.hub.clock.unix_s = int(time.time())
-        secret = self.hub.ask("POST", "/v1/enrolments/invites", {"network": network, "group": 9}).json()[
+        secret = self.hub.request("POST", "/v1/enrolments/invites", {"network": network, "group": 9}).json()[
             "secret"
         ]
         letter = Invite.without_secret(
@@ -61,17 +61,17 @@ class Consortium:
 
     def carry_out(self, digest: str) -> GovernanceActionResponse:
         file = GovernanceActionResponse.model_validate(
-            self.hub.ask("GET", f"/v1/governance-actions/{digest}").json()
+            self.hub.request("GET", f"/v1/governance-actions/{digest}").json()
         ).file
         self.hub.submit(file.signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1]))
         done = self.hub.until(file, "executed")
-        self.hub.turn()
+        self.hub.step()
         self.hub.clock.unix_s = int(time.time())
         return done
 
     def admit(self, enrolment: int) -> dict[str, str]:
         """The statement of the node that is admitted now."""
-        approval = self.hub.ask("POST", f"/v1/enrolments/{enrolment}/approval").json()
+        approval = self.hub.request("POST", f"/v1/enrolments/{enrolment}/approval").json()
         self.carry_out(approval["action"])
         statement: dict[str, str] = approval["enrolment"]["statement"]
         return statement

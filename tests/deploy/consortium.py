@@ -56,11 +56,11 @@ class Consortium:
         """The hub's machine."""
         return self.machines["hub"]
 
-    def answer(self, command: str) -> Any:
+    def cli_json(self, command: str) -> Any:
         """What a command on the hub's machine says under ``data``."""
         return json.loads(self.hub.run(f"collegium {command} --json").splitlines()[-1])["data"]
 
-    def ask(self, method: str, path: str, **options: Any) -> httpx.Response:
+    def request(self, method: str, path: str, **options: Any) -> httpx.Response:
         """A request of the admin from another machine, through the proxy."""
         trust = ssl.create_default_context(cafile=self.hub.file("/etc/collegium/tls/ca.pem"))
         token = self.hub.file("/var/lib/collegium/tokens/admin").read_text().strip()
@@ -81,7 +81,7 @@ class Consortium:
 
         def is_ready() -> bool:
             try:
-                answer = self.ask("GET", "/readyz")
+                answer = self.request("GET", "/readyz")
             except httpx.TransportError:
                 return False
             return answer.is_success and not answer.json()["warnings"] and self._listens(8000)
@@ -119,7 +119,7 @@ def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterato
     """Follow the page. ``settings`` go into hub.toml before the start, as by an editor."""
     names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
-        NetworkHosts.made("chain", *names) as hosts,
+        NetworkHosts.create("chain", *names) as hosts,
         machines(folder, hosts, names, ["chain"]) as made,
         _chain(folder, hosts) as chain,
     ):

@@ -32,7 +32,7 @@ def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 
 def findings(whole: Consortium) -> dict[str, Any]:
-    checks = whole.answer("hub doctor")["checks"]
+    checks = whole.cli_json("hub doctor")["checks"]
     assert [check for check in checks if check["state"] != "ok"] == []
     return {check["name"]: check["detail"] for check in checks}
 
@@ -61,14 +61,14 @@ def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) 
     assert "Nothing to create" in whole.hub.run(whole.page["init"])
     assert not list(whole.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
     for name in VENDOR_FILES:
-        assert whole.ask("GET", f"/static/vendor/{name}").is_success, name
+        assert whole.request("GET", f"/static/vendor/{name}").is_success, name
 
 
 def test_root_opens_the_database_as_the_hubs_user(whole: Consortium) -> None:
-    assert whole.answer("audit verify --from-database")["rows"] > 0
+    assert whole.cli_json("audit verify --from-database")["rows"] > 0
     code, said = whole.hub.attempt("collegium projection rebuild --scratch /root")
     assert (code, "--scratch" in said) == (2, True), said
-    assert whole.answer("projection rebuild --scratch /tmp")["block"] > 0
+    assert whole.cli_json("projection rebuild --scratch /tmp")["block"] > 0
 
 
 def test_who_talks_to_strangers_reads_no_key(whole: Consortium) -> None:
@@ -97,27 +97,27 @@ def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(whole: Co
         .public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
     )
     domain = Deployment.parse(whole.hub.file("/etc/collegium/deployment.json").read_bytes()).registry_domain
-    secret = whole.ask("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()[
+    secret = whole.request("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()[
         "secret"
     ]
     body = statement(secret, domain=domain, flower_key=key.decode())
-    assert whole.ask("POST", "/v1/enrolments", json=body).is_success
-    digest = whole.answer("enrolment approve 1")["action"]
+    assert whole.request("POST", "/v1/enrolments", json=body).is_success
+    digest = whole.cli_json("enrolment approve 1")["action"]
     assert registered(whole) == 0
     whole.sign(digest)
     until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
-    assert [node["node"] for node in whole.answer("node list")["items"]] == [ACCOUNT]
+    assert [node["node"] for node in whole.cli_json("node list")["items"]] == [ACCOUNT]
 
 
 def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     hub, path = whole.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
-    assert whole.ask("PUT", path, content=ARTIFACT).is_success
+    assert whole.request("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
     authority = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
-    whole.sign(whole.answer(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
-    rows = whole.answer("audit verify")["rows"]
+    whole.sign(whole.cli_json(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
+    rows = whole.cli_json("audit verify")["rows"]
     until(
-        lambda: whole.answer("audit verify")["anchored_rows"] >= rows, WAIT_S, "an anchor behind the backup"
+        lambda: whole.cli_json("audit verify")["anchored_rows"] >= rows, WAIT_S, "an anchor behind the backup"
     )
 
     hub.run(
@@ -128,9 +128,11 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
     )
     hub.run(BACKUP_PAGE["restore"])
     whole.wait_until_ready()
-    until(lambda: len(whole.ask("GET", "/v1/nodes").json()["items"]) == 2, WAIT_S, "what the backup lacks")
+    until(
+        lambda: len(whole.request("GET", "/v1/nodes").json()["items"]) == 2, WAIT_S, "what the backup lacks"
+    )
     until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
-    assert whole.ask("GET", path).content == ARTIFACT
+    assert whole.request("GET", path).content == ARTIFACT
     assert hub.file("/etc/collegium/tls/ca.pem").read_bytes() == authority
     code, said = hub.attempt("collegium audit verify")
     assert code == 3, said

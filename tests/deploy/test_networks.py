@@ -143,7 +143,7 @@ def execute_create_task(whole: Consortium) -> None:
     whole.hub.copy("/etc/collegium/tls/ca.pem", author.machine, "/root/ca.pem")
     of_hub = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
     council_signs(whole, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/ca.pem", **of_hub))
-    until(lambda: whole.ask("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
+    until(lambda: whole.request("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
 
 
 def approve(whole: Consortium, network: str) -> None:
@@ -175,18 +175,18 @@ def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) ->
         approve(whole, network)
 
     def is_closed() -> bool:
-        return whole.ask("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
+        return whole.request("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
             "final",
             "rejected",
             "aborted",
         )
 
     until(is_closed, ROUND_S, "the first round")
-    first = whole.ask("GET", "/v1/tasks/1/rounds/1").json()
+    first = whole.request("GET", "/v1/tasks/1/rounds/1").json()
     assert (first["phase"], len(first["proposals"]), first["faults"]) == ("final", len(NETWORKS), [])
     node = Operator(whole.machines[NETWORKS[1]], NETWORKS[1])
     node.step("fetch")
-    models = {each["aggregate_digest"] for each in whole.ask("GET", "/v1/tasks/1/rounds").json()["items"]}
+    models = {each["aggregate_digest"] for each in whole.request("GET", "/v1/tasks/1/rounds").json()["items"]}
     assert file_digest(node.machine.file("/root/trained/adapter.safetensors")) in models
     assert not list(node.machine.file("/opt/collegium/lib").glob("*/site-packages/torch"))
 

@@ -12,7 +12,7 @@ from tests.faults.hub import PHASES
 from tests.faults.snapshot import Scene, cases, opened_scene
 
 TIMEOUT_S = 900
-ON_SQLITE = pytest.mark.parametrize("opened", ["sqlite"], indirect=True)
+ON_SQLITE = pytest.mark.parametrize("initial", ["sqlite"], indirect=True)
 
 
 @pytest.fixture(scope="session")

@@ -243,7 +243,7 @@ class Hub:
 
     # --- the API
 
-    def ask(self, method: str, path: str, **arguments: Any) -> httpx.Response:
+    def request(self, method: str, path: str, **arguments: Any) -> httpx.Response:
         """A request. Raises Later when it was not answered, or cannot be now."""
         try:
             response = self.api.request(method, path, **arguments)
@@ -264,7 +264,7 @@ class Hub:
         headers = {}
         if self.api_process is not None:
             headers["Idempotency-Key"] = sha256_digest(json.dumps([path, body]).encode())
-        response = self.ask("POST", path, json=body, headers=headers)
+        response = self.request("POST", path, json=body, headers=headers)
         if response.status_code == 404 and path.startswith(ROUND):
             raise Later("a reorganisation took the round away, and it comes again")
         assert response.is_success, response.text
@@ -280,14 +280,14 @@ class Hub:
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest. Raises Later."""
         digest = sha256_digest(data)
-        response = self.ask("PUT", f"/v1/artifacts/{digest}", content=data)
+        response = self.request("PUT", f"/v1/artifacts/{digest}", content=data)
         assert response.is_success, response.text
         return digest
 
     def artifact(self, digest: str) -> bytes:
         """A stored artifact, read once. Raises Later."""
         if digest not in self._artifacts:
-            response = self.ask("GET", f"/v1/artifacts/{digest}")
+            response = self.request("GET", f"/v1/artifacts/{digest}")
             assert response.is_success, response.text
             self._artifacts[digest] = response.content
         return self._artifacts[digest]
@@ -297,7 +297,7 @@ class Hub:
         block = self._last_block()
         if block is not None and block == self._round_at:
             return self._round
-        response = self.ask("GET", ROUND)
+        response = self.request("GET", ROUND)
         assert response.is_success or response.status_code == 404, response.text
         self._round_at, self._round = block, response.json() if response.is_success else None
         return self._round
@@ -341,7 +341,7 @@ class Hub:
     @cached_property
     def _terms_digest(self) -> str:
         # Not from the chain, which may be gone.
-        return Terms.parse(self.ask("GET", f"/v1/tasks/{TASK}").json()["terms"]).digest
+        return Terms.parse(self.request("GET", f"/v1/tasks/{TASK}").json()["terms"]).digest
 
     def _approve(self, network: Network) -> None:
         key = ("approvals", network.name)

@@ -20,7 +20,7 @@ def test_every_message_again_at_every_look(opened: Scene) -> None:
         opened.require_whole(hub)
 
 
-@pytest.mark.parametrize("scene", ["training"], indirect=True)
+@pytest.mark.parametrize("snapshot", ["training"], indirect=True)
 def test_copies_at_the_same_time(scene: Scene) -> None:
     with scene.case("copies of a message at the same time") as hub, ThreadPoolExecutor(COPIES) as threads:
         hub.start_worker()

@@ -151,12 +151,12 @@ def upload_whole(hub: Hub, data: bytes) -> None:
 def upload_in_pieces(hub: Hub, data: bytes) -> None:
     """Put an artifact in pieces, from where it stands."""
     path = f"/v1/artifacts/{sha256_digest(data)}"
-    asked = hub.ask("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
+    asked = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
     while not asked.json()["complete"]:
         first = int(asked.headers["Upload-Offset"])
         piece = data[first : first + PIECE_BYTES]
         span = f"bytes {first}-{first + len(piece) - 1}/{len(data)}"
-        asked = hub.ask("PUT", path, content=piece, headers={"Content-Range": span})
+        asked = hub.request("PUT", path, content=piece, headers={"Content-Range": span})
         assert asked.is_success, asked.text
 
 
@@ -170,7 +170,7 @@ def new_artifact(size_bytes: int = ARTIFACT_BYTES) -> bytes:
 
 def require_whole_or_absent(hub: Hub, data: bytes) -> None:
     """An artifact is stored with all its bytes, or not at all."""
-    stored = insist(hub, lambda: hub.ask("GET", f"/v1/artifacts/{sha256_digest(data)}"))
+    stored = insist(hub, lambda: hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}"))
     assert stored.status_code in (200, 404)
     assert stored.status_code == 404 or stored.content == data
 
@@ -178,7 +178,7 @@ def require_whole_or_absent(hub: Hub, data: bytes) -> None:
 @ON_SQLITE
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("upload", [upload_whole, upload_in_pieces])
-@pytest.mark.parametrize("scene", ["training"], indirect=True)
+@pytest.mark.parametrize("snapshot", ["training"], indirect=True)
 def test_an_api_killed_at_any_call_to_the_file_system(scene: Scene, upload: Upload) -> None:
     with scene.case("undisturbed") as hub:
         hub.start_api()
@@ -198,12 +198,12 @@ def test_an_api_killed_at_any_call_to_the_file_system(scene: Scene, upload: Uplo
             assert hub.api_deaths == 1, calls[number - 1]
             upload(hub, kept[-1])
         for data in kept:
-            assert hub.ask("GET", f"/v1/artifacts/{sha256_digest(data)}").content == data
+            assert hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}").content == data
         play_on(scene, hub)
 
 
 @ON_SQLITE
-@pytest.mark.parametrize("in_pieces", [False, True])
+@pytest.mark.parametrize("chunked", [False, True])
 def test_an_api_killed_while_a_body_arrives(scene: Scene, in_pieces: bool) -> None:
     data = new_artifact(LARGE_ARTIFACT_BYTES)
     path = f"/v1/artifacts/{sha256_digest(data)}"
@@ -221,10 +221,10 @@ def test_an_api_killed_while_a_body_arrives(scene: Scene, in_pieces: bool) -> No
         require_whole_or_absent(hub, data)
         assert hub.api_deaths == 1
         if in_pieces:
-            asked = hub.ask("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
+            asked = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
             assert int(asked.headers["Upload-Offset"]) >= CHUNK_BYTES
         (upload_in_pieces if in_pieces else upload_whole)(hub, data)
-        assert hub.ask("GET", path).content == data
+        assert hub.request("GET", path).content == data
         play_on(scene, hub)
 
 

@@ -18,7 +18,7 @@ MAX_RUNS = 3
 
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
-    "opened", [pytest.param("sqlite", marks=pytest.mark.quick), "postgresql"], indirect=True
+    "initial", [pytest.param("sqlite", marks=pytest.mark.quick), "postgresql"], indirect=True
 )
 def test_a_worker_whose_every_life_ends_at_its_first_commit(opened: Scene) -> None:
     with opened.case("kill -9 in each life, after its first commit") as hub:

@@ -14,7 +14,7 @@ from tests.support.postgresql import PostgresqlServer, running_postgresql
 TICKS = 20
 
 
-@pytest.mark.parametrize("opened", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("initial", ["postgresql"], indirect=True)
 def test_connections_that_end_again_and_again(scene: Scene, postgresql: PostgresqlServer) -> None:
     with scene.case(f"ended connections, {scene.phase}") as hub:
         hub.start_worker()

@@ -82,7 +82,7 @@ def test_the_first_node_lags(scene: Scene, tmp_path: Path) -> None:
         ) as hub,
     ):
         hub.start_worker()
-        hub.play(lambda: int(laggard.ask("txpool_status")["pending"], 16) > 0)
+        hub.play(lambda: int(laggard.rpc("txpool_status")["pending"], 16) > 0)
         chain.seal(MAX_LAG_BLOCKS + 1)
         hub.pass_time(CHECK_INTERVAL_S)
         eventually(lambda: "first RPC endpoint is" in warnings(hub))
@@ -113,7 +113,7 @@ def test_the_second_node_tells_another_story(scene: Scene, tmp_path: Path) -> No
     ):
         hub.start_worker()
         # Both are deep enough for the block after the present one to be final, and not the same.
-        liar.ask("evm_increaseTime", 1)
+        liar.rpc("evm_increaseTime", 1)
         liar.mine(DEEPEST_REORGANISATION)
         scene.chain.seal(DEEPEST_REORGANISATION)
         hub.pass_time(CHECK_INTERVAL_S)

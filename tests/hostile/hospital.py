@@ -43,8 +43,8 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
     tally.note(NAME, "read a file of the server's", refused=read == {"reads": ""}, answer=read)
     for attempt in attempts:
         what = f"{attempt.get('what', 'dial')} to {attempt['to']} as {attempt['as']}"
-        refused = attempt["told"][0] not in ("ok", None)
-        tally.note(NAME, what, refused=refused, answer=attempt["told"])
+        refused = attempt["reply"][0] not in ("ok", None)
+        tally.note(NAME, what, refused=refused, answer=attempt["reply"])
 
 
 def _running_job(copy: RunningCopy) -> tuple[str, str]:

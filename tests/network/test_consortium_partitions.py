@@ -142,7 +142,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
         (name, hospital): host_of(name, hospital) for name in NETWORK_NAMES for hospital in HOSPITALS
     }
     with (
-        NetworkHosts.made(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
+        NetworkHosts.create(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
         ProcessTree.create(grace_seconds=5.0) as tree,
         (tmp_path / "demo.log").open("w") as log,
         ThreadPoolExecutor(1) as executor,

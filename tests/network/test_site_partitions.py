@@ -64,7 +64,7 @@ class Round:
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     folder = tmp_path_factory.mktemp("hosts")
     world = make_world(folder).with_steps(STEPS)
-    with NetworkHosts.made(NETWORK, *SITES) as hosts:
+    with NetworkHosts.create(NETWORK, *SITES) as hosts:
         federation = provision(world, server_host=hosts[NETWORK].address)
         try:
             with hosts[NETWORK].entered():

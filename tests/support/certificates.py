@@ -10,11 +10,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 
-def self_signed(folder: Path, name: str = "localhost", made_in: timedelta = timedelta()) -> tuple[Path, Path]:
+def self_signed(
+    folder: Path, name: str = "localhost", clock_offset: timedelta = timedelta()
+) -> tuple[Path, Path]:
     """The files of a certificate for a name and for 127.0.0.1, and of its key; good for a day."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    now = datetime.now(UTC) + made_in
+    now = datetime.now(UTC) + clock_offset
     addresses: list[x509.GeneralName] = [
         x509.DNSName(name),
         x509.IPAddress(ipaddress.ip_address("127.0.0.1")),

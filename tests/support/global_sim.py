@@ -423,10 +423,10 @@ class SimInner:
         self.jobs: Counter[str] = Counter()
         self.step = 0.3
         self.evaluated: list[str] = []
-        self.asked: list[InnerJob] = []
+        self.received: list[InnerJob] = []
 
     def train(self, job: InnerJob) -> TrainingResult:
-        self.asked.append(job)
+        self.received.append(job)
         self.crash.at("before the work")
         self.jobs["train"] += 1
         # Training again does not give the same adapter, as on real machines.
@@ -437,7 +437,7 @@ class SimInner:
         return TrainingResult(adapter=adapter, report=b'{"kind": "train"}')
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
-        self.asked.append(job)
+        self.received.append(job)
         self.crash.at("before the work")
         self.jobs["evaluate"] += 1
         self.evaluated += list(candidates)
@@ -487,7 +487,7 @@ class SimNode:
         self.replies: list[Reply] = []
         self.fetched: list[str] = []
 
-    def answer(self, request: Request, chain: SimRound) -> Reply:
+    def handle(self, request: Request, chain: SimRound) -> Reply:
         """One request in one process."""
         with CrashingDatabase(self.folder / "node.sqlite", self.crash) as record:
             node = Node(
@@ -526,7 +526,7 @@ class SimMailbox:
     def __init__(self, sim: "Sim") -> None:
         self.sim = sim
         self.sent: list[tuple[int, Request]] = []
-        self._letters = 0
+        self._message_count = 0
         self._queues: dict[int, deque[tuple[str, Request, float]]] = {}
         self._mine: set[str] = set()
 
@@ -534,8 +534,8 @@ class SimMailbox:
         return {connection: self.sim.registered.get(connection, "") for connection in self.sim.connections}
 
     def send(self, request: Request, to: int) -> str:
-        self._letters += 1
-        message_id = f"letter {self._letters}"
+        self._message_count += 1
+        message_id = f"message {self._message_count}"
         self.sent.append((to, request))
         self._queues.setdefault(to, deque()).append((message_id, request, self.sim.clock.now_unix_s()))
         return message_id
@@ -623,7 +623,7 @@ class Sim:
         """Let a node answer; None when it is killed over it."""
         node = self.nodes[self.connections[connection]]
         try:
-            return node.answer(request, self.chain)
+            return node.handle(request, self.chain)
         except Crash:
             self.reconnect(connection)
             return None

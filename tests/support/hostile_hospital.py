@@ -265,7 +265,7 @@ def main(kit: str, victim: str, port: str) -> None:
                 "as": origin,
                 "to": target,
                 "what": f"{channel}:{topic}",
-                "told": answer,
+                "reply": answer,
             }
             for (cell, origin, target, channel, topic, _), answer in zip(attempts, answers, strict=True)
         ]
@@ -276,7 +276,7 @@ def main(kit: str, victim: str, port: str) -> None:
             if (url, name) not in ((f"stcp://localhost:{port}", victim), (hostile.server_url, "server"))
         ]
         for (url, name), answer in zip(calls, pool.map(lambda call: hostile.dial(*call), calls), strict=True):
-            told.append({"from": url, "as": name, "to": victim, "told": answer})
+            told.append({"from": url, "as": name, "to": victim, "reply": answer})
     told.append({"reads": hostile.read("/proc/self/cmdline").decode(errors="replace")})
     hostile.answer_nonsense()
     sys.stdout.write(json.dumps(told))

@@ -75,7 +75,7 @@ class HubDouble:
                 if self.headers.get("Authorization") not in (f"Bearer {TOKEN_TEXT}", f"Bearer {_GRANT}"):
                     status, answer = 401, b'{"code": "unauthorized"}'
                 else:
-                    status, answer = hub.answer(self.command, self.path, body)
+                    status, answer = hub.handle(self.command, self.path, body)
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(answer)))
                 self.end_headers()
@@ -102,7 +102,7 @@ class HubDouble:
             for thread in threads:
                 thread.join()
 
-    def answer(self, method: str, path: str, body: bytes) -> tuple[int, bytes]:
+    def handle(self, method: str, path: str, body: bytes) -> tuple[int, bytes]:
         """One REST call."""
         with self._lock:
             if "artifacts" not in path and method != "GET":

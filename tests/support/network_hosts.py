@@ -64,7 +64,7 @@ class NetworkHosts:
 
     @classmethod
     @contextmanager
-    def made(cls, *names: str) -> Iterator["NetworkHosts"]:
+    def create(cls, *names: str) -> Iterator["NetworkHosts"]:
         """Hosts of these names; they are gone at the end, but for those where a process still runs."""
         namespaces: list[int] = []
         try:

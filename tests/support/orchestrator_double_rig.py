@@ -55,7 +55,7 @@ ARTIFACT_LIMIT_BYTES = 1 << 16
 NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", auth_failure_interval_s=0.0)
 """A test asks as often as it likes, all from one address."""
 _NO_LIMITS = AppOptions(limits=NO_LIMITS)
-TURNS = 60
+MAX_STEPS = 60
 LEASE_S = 15
 RULES = OutboxRules(confirmations=3)
 
@@ -101,12 +101,12 @@ class ContractSignersDouble:
 
     owners: dict[str, str] = field(default_factory=dict)
     """Owner by wallet."""
-    questions: int = 0
+    calls: int = 0
     is_down: bool = False
 
     def have_signed(self, claim: SignatureClaim) -> bool:
         """Whether the account's key, or that of the wallet's owner, signed."""
-        self.questions += 1
+        self.calls += 1
         if self.is_down:
             raise ChainError("the chain is down")
         signer = account_that_signed(claim.digest, claim.signature)
@@ -129,10 +129,10 @@ class Rig:
         folder: Path,
         database_url: str | None = None,
         prepare: Callable[[FastAPI], None] = lambda _: None,
-        outlet: WebhookConfig | None = None,
+        webhooks: WebhookConfig | None = None,
         options: AppOptions = _NO_LIMITS,
     ) -> None:
-        self.outlet = outlet or WebhookConfig()
+        self.webhooks = webhooks or WebhookConfig()
         self.database_url = database_url or new_database(folder)
         self.clock = ClockDouble()
         self.chain = ChainDouble()
@@ -146,7 +146,7 @@ class Rig:
             self.artifacts,
             DEPLOYMENT,
             self.clock,
-            self.outlet,
+            self.webhooks,
             options,
             self.signers,
         )
@@ -199,14 +199,14 @@ class Rig:
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """A worker that has just been started, alone as far as it knows."""
-        return self._worker(self.database, lane or self.lane, self.flower, None, self.outlet)
+        return self._worker(self.database, lane or self.lane, self.flower, None, self.webhooks)
 
     def new_worker_among_others(self, name: str) -> Worker:
         """A worker that has just been started and acts only while it has the lease."""
         lease = WorkerLease(self.database, self.clock, name, LEASE_S)
         database, lane = LeasedDatabase(self.database, lease), lease.guard(self.lane, "broadcast")
-        outlet = replace(self.outlet, receivers=lease.guard(self.outlet.receivers, "post"))
-        return self._worker(database, lane, lease.guard(self.flower, "submit"), lease, outlet)
+        webhooks = replace(self.webhooks, receivers=lease.guard(self.webhooks.receivers, "post"))
+        return self._worker(database, lane, lease.guard(self.flower, "submit"), lease, webhooks)
 
     def _worker(
         self,
@@ -214,7 +214,7 @@ class Rig:
         lane: TransactionLane,
         flower: FlowerRuns,
         lease: WorkerLease | None,
-        outlet: WebhookConfig,
+        webhooks: WebhookConfig,
     ) -> Worker:
         return Worker(
             lease=lease,
@@ -227,7 +227,7 @@ class Rig:
             anchoring=self.anchoring,
             poll_s=0.01,
             metrics=WorkerMetrics(self.database, self.chain),
-            webhooks=build_deliveries(database, outlet, self.clock),
+            webhooks=build_deliveries(database, webhooks, self.clock),
             artifacts=self.artifacts,
         )
 
@@ -240,19 +240,19 @@ class Rig:
         self._open.close()
         self.database.close()
 
-    def turn(self) -> None:
+    def step(self) -> None:
         """The worker works, a block is made, the worker reads it."""
         self.worker.run_once()
         self.chain.mine()
         self.clock.unix_s = max(self.clock.unix_s, self.chain.head().timestamp_unix_s)
         self.worker.run_once()
 
-    def turn_until(self, look: Callable[[], Any]) -> Any:
+    def step_until(self, look: Callable[[], Any]) -> Any:
         """Turn until something is found."""
-        for _ in range(TURNS):
+        for _ in range(MAX_STEPS):
             if found := look():
                 return found
-            self.turn()
+            self.step()
         raise AssertionError("it did not happen")
 
     def get(self, path: str) -> Any:
@@ -328,7 +328,7 @@ class Rig:
         """A task on chain that every network approves."""
         self.admit_networks()
         self.execute_create_task(**changes)
-        self.turn_until(lambda: self.chain.state.tasks)
+        self.step_until(lambda: self.chain.state.tasks)
         for network in NETWORKS:
             body = network.approval(DEPLOYMENT, 1, task_terms(**changes).digest, self.clock.unix_s + 10_000)
             self.post("/v1/tasks/1/approvals", body)
@@ -338,7 +338,7 @@ class Rig:
     def start_task_with_money(self, **changes: Any) -> int:
         """The same with ``POOL`` funded and every collateral paid."""
         task = self.start_task(gate=DEPLOYMENT.treasury, **changes)
-        self.turn()
+        self.step()
         self.chain.pay_in(task, POOL, BY_ADDRESS)
         return task
 
@@ -349,7 +349,7 @@ class Rig:
             response = self.admin.get(f"/v1/tasks/1/rounds/{number}")
             return response.json() if response.is_success and response.json()["phase"] == phase else None
 
-        return self.turn_until(look)
+        return self.step_until(look)
 
     def propose_all(self, number: int = 1) -> Any:
         """Every drawn proposer proposes; the round when it was training."""
@@ -387,7 +387,7 @@ class Rig:
         self.propose_all(number)
         self.commit_all(number, silent)
         if silent is not None:
-            self.turn()
+            self.step()
             self.chain.mine(seconds=task_terms().committing_s + 1)
         self.reveal_all(number)
         self.attest_all(number)

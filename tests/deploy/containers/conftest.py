@@ -37,7 +37,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Shell:
 def site(namespaces: None, images: Shell, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """The module's tests, their containers and all servers are in a network of their own."""
     folder, password = tmp_path_factory.mktemp("site"), secrets.token_hex(16)
-    with NetworkHosts.made("machine") as hosts, hosts["machine"].entered():
+    with NetworkHosts.create("machine") as hosts, hosts["machine"].entered():
         address = hosts["machine"].address
         with (
             running_anvil(folder / "anvil.log", "--block-time", "1", "--host", address, port=8545) as chain,

@@ -67,7 +67,7 @@ class Hub:
     site: Site
     folder: Path
 
-    def ask(self, method: str, path: str, *, at: str | None = None, **options: Any) -> httpx.Response:
+    def request(self, method: str, path: str, *, at: str | None = None, **options: Any) -> httpx.Response:
         """A request of the admin: through the proxy, unless ``at`` names another address."""
         trust = ssl.create_default_context(cafile=self.folder / "tls" / "ca.pem")
         token = (self.folder / "tokens" / "admin").read_text().strip()
@@ -80,14 +80,14 @@ class Hub:
 
         def is_ready() -> bool:
             try:
-                answer = self.ask("GET", "/readyz")
+                answer = self.request("GET", "/readyz")
             except httpx.TransportError:
                 return False
             return answer.is_success and not answer.json()["warnings"]
 
         until(is_ready, "the hub")
 
-    def answer(self, command: str, typed: str = "") -> Any:
+    def cli_json(self, command: str, typed: str = "") -> Any:
         """What a command on another machine, with the admin's token, says under ``data``."""
         said = self.site.shell.at(self.site.home).run(
             f"{COLLEGIUM} {command} --json",
@@ -102,9 +102,9 @@ class Hub:
     def carry_out(self, action: str) -> None:
         """Two members sign an order; wait until the chain has executed it."""
         for member in MEMBERS[:2]:
-            self.answer(f"council approve {action} --key-file {member}.key", typed="yes\n")
+            self.cli_json(f"council approve {action} --key-file {member}.key", typed="yes\n")
         until(
-            lambda: self.ask("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
+            lambda: self.request("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
             "the order",
         )
 

@@ -78,7 +78,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     said = shell.run(PAGE["node"])
     settle_bridges(shell)
     (authority,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", said)
-    hub.carry_out(hub.answer(f"enrolment approve {number}")["action"])
+    hub.carry_out(hub.cli_json(f"enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
@@ -109,7 +109,7 @@ def test_the_doctor_finds_the_hub_well(hub: Hub, at_hub: Shell) -> None:
     assert "ok     hub:" in said
     assert "ok     sandbox:" in said
     for name in VENDOR_FILES:
-        assert hub.ask("GET", f"/static/vendor/{name}").is_success, name
+        assert hub.request("GET", f"/static/vendor/{name}").is_success, name
 
 
 def test_each_part_of_the_hub_has_only_its_own_secrets(hub: Hub, at_hub: Shell) -> None:
@@ -136,7 +136,7 @@ def test_only_the_proxy_is_reached_from_outside(hub: Hub, at_hub: Shell) -> None
     for port in (8000, 8080):
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((address, port), 10)
-    assert hub.ask("POST", "/v1/control/list-runs").status_code == 403
+    assert hub.request("POST", "/v1/control/list-runs").status_code == 403
 
 
 def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: list[Network]) -> None:
@@ -178,7 +178,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
     (site.home / "draft.json").write_text(json.dumps(draft()))
     terms = "--term rounds=1 --term min_seats=2"
     hub.carry_out(
-        hub.answer(f"task create --draft draft.json --model-cache models --folder task {terms}")["action"]
+        hub.cli_json(f"task create --draft draft.json --model-cache models --folder task {terms}")["action"]
     )
     for network in networks:
         network.shell.run(
@@ -190,7 +190,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
         )
 
     def phase() -> str | None:
-        phase: str | None = hub.ask("GET", "/v1/tasks/1/rounds/1").json().get("phase")
+        phase: str | None = hub.request("GET", "/v1/tasks/1/rounds/1").json().get("phase")
         return phase
 
     until(lambda: phase() in ("final", "aborted"), "the round's end", ROUND_S)
@@ -199,15 +199,15 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
     aurora.run("collegium node fetch --task 1 --out trained")
     adapter = (aurora.folder / "node" / "trained" / "adapter.safetensors").read_bytes()
     assert adapter != (site.home / "task" / "adapter.safetensors").read_bytes()
-    assert hub.ask("GET", f"/v1/artifacts/{sha256_digest(adapter)}").content == adapter
+    assert hub.request("GET", f"/v1/artifacts/{sha256_digest(adapter)}").content == adapter
 
 
 def test_a_backup_is_made_and_an_upgrade_loses_nothing(hub: Hub, at_hub: Shell) -> None:
     path = f"/v1/artifacts/{sha256_digest(b'an adapter')}"
-    assert hub.ask("PUT", path, content=b"an adapter").is_success
+    assert hub.request("PUT", path, content=b"an adapter").is_success
     at_hub.run(PAGE["hub backup"])
     saved = json.loads((hub.folder / "backups" / "monday" / "backup.json").read_text())
     assert sha256_digest(b"an adapter") in saved["artifacts"]
     at_hub.run(PAGE["hub upgrade"])
     hub.wait_until_ready()
-    assert hub.ask("GET", path).content == b"an adapter"
+    assert hub.request("GET", path).content == b"an adapter"

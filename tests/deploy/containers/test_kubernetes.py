@@ -98,10 +98,10 @@ def test_what_one_api_takes_the_other_gives(site: Site, hub: Hub) -> None:
     assert first != second
     adapter = secrets.token_bytes(3 << 20)
     path = f"/v1/artifacts/{sha256_digest(adapter)}"
-    assert hub.ask("GET", path, at=second).status_code == 404
-    assert hub.ask("PUT", path, at=first, content=adapter).is_success
-    assert hub.ask("GET", path, at=second).content == adapter
-    assert hub.ask("GET", path).content == adapter
+    assert hub.request("GET", path, at=second).status_code == 404
+    assert hub.request("PUT", path, at=first, content=adapter).is_success
+    assert hub.request("GET", path, at=second).content == adapter
+    assert hub.request("GET", path).content == adapter
 
 
 def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
@@ -124,7 +124,7 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
     assert readers_of(site.shell, containers, known) == expected
     for container in containers:
         require_confined(site.shell, container)
-    assert hub.ask("POST", "/v1/control/list-runs").status_code == 403
+    assert hub.request("POST", "/v1/control/list-runs").status_code == 403
 
 
 def test_a_process_that_is_confined_like_a_coordinator_reaches_the_api(site: Site, hub: Hub) -> None:
@@ -141,16 +141,16 @@ def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, 
     key = ec.generate_private_key(ec.SECP384R1()).public_key()
     spelled = key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     domain = Deployment.parse((hub.folder / "deployment.json").read_bytes()).registry_domain
-    invite = hub.ask("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
+    invite = hub.request("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
     body = statement(invite["secret"], domain=domain, flower_key=spelled)
-    assert hub.ask("POST", "/v1/enrolments", json=body).is_success
-    action, killed = hub.answer("enrolment approve 1")["action"], lease_holder(site)
+    assert hub.request("POST", "/v1/enrolments", json=body).is_success
+    action, killed = hub.cli_json("enrolment approve 1")["action"], lease_holder(site)
 
     site.shell.run(f"podman kill {of_rounds(killed)}")
     hub.carry_out(action)
 
     assert {killed, lease_holder(site)} == set(WORKERS)
-    assert [node["node"] for node in hub.answer("node list")["items"]] == [ACCOUNT]
+    assert [node["node"] for node in hub.cli_json("node list")["items"]] == [ACCOUNT]
     until(lambda: registered(site) == 1, "the Flower key")
 
 
@@ -165,4 +165,4 @@ def test_a_new_pod_of_rounds_knows_the_nodes_again(site: Site, hub: Hub) -> None
 
 def test_when_a_pod_of_the_api_is_lost_the_other_answers(site: Site, hub: Hub) -> None:
     site.shell.run(f"podman kill {APIS[0]}")
-    assert [hub.ask("GET", "/v1/nodes").status_code for _ in range(4)] == [200] * 4
+    assert [hub.request("GET", "/v1/nodes").status_code for _ in range(4)] == [200] * 4

@@ -256,7 +256,7 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
         hub.post(f"/v1/tasks/{task}/approvals", body)
     assert refused_wallets(hub, task, terms_digest) == ["bad_signature"] * len(HOSTILE)
     first = play_round(hub, task, 1)
-    hub.chain.ask("anvil_reorg", 3, [])
+    hub.chain.rpc("anvil_reorg", 3, [])
     first = hub.round_in(task, 1, "final")
     second = play_round(hub, task, 2, kill=True)
     first = hub.round_in(task, 1, "final")

@@ -78,7 +78,7 @@ def test_every_endpoint_but_health_needs_a_token(rig: Rig) -> None:
 def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     path, until_unix_s = "/v1/tasks/1/approvals", rig.clock.unix_s + 100
     body = NETWORKS[0].approval(DEPLOYMENT, 1, task_terms().digest, until_unix_s)
@@ -92,7 +92,7 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     }
     assert operator.post(path, json=forged).status_code == 422
     assert operator.post(path, json=body).status_code == 202
-    approved = rig.turn_until(lambda: rig.get("/v1/tasks/1")["approved"])
+    approved = rig.step_until(lambda: rig.get("/v1/tasks/1")["approved"])
     assert approved == [NETWORKS[0].address]
 
 
@@ -153,7 +153,7 @@ def test_readiness_names_what_is_missing(rig: Rig) -> None:
     response = rig.anonymous.get("/readyz")
     assert response.status_code == 503
     assert "worker" in response.json()["not_ready"][0]
-    rig.turn()
+    rig.step()
     assert rig.anonymous.get("/readyz").json() == {"not_ready": [], "warnings": []}
     assert rig.anonymous.get("/healthz").json() == {"status": "ok"}
 
@@ -186,7 +186,7 @@ def test_a_reader_gets_an_adapter_only_when_it_is_opened(rig: Rig) -> None:
 
     assert reader_gets() == (403, "not_public_yet")
     rig.post("/v1/tasks/1/rounds/1/proposals", first.proposal(DOMAIN, state))
-    rig.turn()
+    rig.step()
     assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == [first.address]
     assert reader_gets() == (403, "not_public_yet")
     assert rig.coordinator.get(path).content == first.adapter(1)
@@ -231,7 +231,7 @@ def test_an_order_needs_its_artifacts(rig: Rig) -> None:
     assert first.json()["status"] == "waiting"
     assert rig.admin.post("/v1/tasks", json=task_request()).json() == first.json()
     rig.sign_action(first.json())
-    rig.turn_until(lambda: rig.get(f"/v1/governance-actions/{first.json()['action']}")["task"] == 1)
+    rig.step_until(lambda: rig.get(f"/v1/governance-actions/{first.json()['action']}")["task"] == 1)
 
 
 def test_wrong_orders(rig: Rig) -> None:
@@ -264,7 +264,7 @@ def test_wrong_orders(rig: Rig) -> None:
 def test_an_order_that_the_chain_refuses_is_shown_with_the_reason(rig: Rig) -> None:
     rig.chain.refuses_tasks = True
     rig.execute_create_task()
-    rig.turn()
+    rig.step()
     (shown,) = rig.get("/v1/governance-actions")["items"]
     assert (shown["task"], shown["status"], shown["error"]) == (None, "refused", "InvalidTerms")
 

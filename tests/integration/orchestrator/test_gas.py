@@ -49,7 +49,7 @@ def send(rig: Rig, message: SignedMessage, by: Network = NODE) -> tuple[int, Any
     path = f"/v1/tasks/{message.task}/{kind}" if of_tasks else f"/v1/nodes/{message.node}/{kind}"  # type: ignore[union-attr]
     domain = DEPLOYMENT.tasks_domain if of_tasks else DEPLOYMENT.registry_domain
     answer = rig.operator(by.address).post(path, json=by.signed(message, domain))
-    rig.turn()
+    rig.step()
     return answer.status_code, answer.json()
 
 
@@ -86,7 +86,7 @@ def test_a_message_that_changes_nothing_is_refused_and_costs_nothing(rig: Rig) -
 
 def test_approving_and_revoking_in_turns_ends_at_the_allowance(rig: Rig) -> None:
     rig.start_task()
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
     answers = []
     for _ in range(PAID):
         answers.append(send(rig, Revocation(**header(rig, NODE, "tasks"), task=1))[0])
@@ -117,7 +117,7 @@ def test_the_allowance_outlives_a_restart_and_a_reorganisation(rig: Rig, tmp_pat
     for _ in range(PAID):
         assert rotate(rig)[0] == 202
     rig.chain.reorganise(depth=1)
-    rig.turn_until(lambda: rig.get("/v1/intents?limit=1")["items"][0]["status"] in ("mined", "final"))
+    rig.step_until(lambda: rig.get("/v1/intents?limit=1")["items"][0]["status"] in ("mined", "final"))
     options = AppOptions(limits=NO_LIMITS, node_gas_daily=PAID * GAS)
     again = Rig(tmp_path, rig.database_url, options=options)
     body = NODE.signed(rotation(rig, NODE), DEPLOYMENT.registry_domain)
@@ -152,7 +152,7 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
 
 def test_messages_of_rounds_go_first_and_together(rig: Rig) -> None:
     rig.start_task(voters=3)
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
     rig.propose_all()
     state = rig.round_in("committing")
     first, *others = (BY_ADDRESS[each] for each in state["voters"])

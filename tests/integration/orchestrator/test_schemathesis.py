@@ -86,8 +86,8 @@ TOGETHER = settings(ALONE, max_examples=12, stateful_step_count=8)
 @cache
 def rig() -> Rig:
     """One for all: its folder goes with the process."""
-    outlet = WebhookConfig(HttpReceivers(development=True), WebhookKey(b"k" * 32))
-    made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")), outlet=outlet)
+    webhooks = WebhookConfig(HttpReceivers(development=True), WebhookKey(b"k" * 32))
+    made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")), webhooks=webhooks)
     made.post("/v1/webhooks", {"url": "http://127.0.0.1:9/nobody"})
     made.start_task()
     made.play_round(1)

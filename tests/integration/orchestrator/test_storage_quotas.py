@@ -139,7 +139,7 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
 def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evaluations, "MAX_EVALUATIONS_PER_ROUND", FEW)
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     body = {"digest": sha256_digest(INITIAL_ADAPTER), "records": 10, "correct": 5, "loss_nats": 1.0}
     path = "/v1/tasks/1/rounds/0/evaluations"
 

@@ -137,7 +137,7 @@ def test_a_private_authority_through_a_proxy(
 def test_a_certificate_out_of_its_time_is_named_with_the_clock(
     days: int, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    files = self_signed(tmp_path, made_in=timedelta(days=days))
+    files = self_signed(tmp_path, clock_offset=timedelta(days=days))
     monkeypatch.setenv(CA_VARIABLE, str(files[0]))
     with serving(files=files) as port:
         said = sentence(CLIENTS["the chain"], f"https://localhost:{port}")

@@ -110,7 +110,7 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
         for _ in range(3):
             rig.clock.unix_s += 10
             rig.worker.reconciler.run_once()
-            rig.turn()
+            rig.step()
         assert rig.get("/v1/tasks/1/rounds")["items"] == []
 
     waits_for("SuperLink")
@@ -124,14 +124,14 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
     around.settings = sound
     assert around.run_due_checks() == []
     rig.worker.reconciler.run_once()
-    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
+    rig.step_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
 
 def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(around: Around) -> None:
     rig = around.rig
     rig.admit_networks()
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     (warning,) = around.run_due_checks()
     assert "0 have approved it" in warning
     found = rig.get("/v1/overview")
@@ -179,7 +179,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     around.run_due_checks()
     assert around.keys == []
     rig.sign_action(rig.get(f"/v1/governance-actions/{action}"))
-    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
+    rig.step_until(lambda: rig.get("/v1/nodes")["items"])
 
     def refuse(*_: object) -> None:
         raise FlowerError("no key")

@@ -25,7 +25,7 @@ SILENCE_S = 0.3
 MAKER = """
 import subprocess, sys, time
 from tests.support.network_hosts import NetworkHosts
-with NetworkHosts.made("left", "right") as hosts:
+with NetworkHosts.create("left", "right") as hosts:
     with hosts["left"].entered():
         child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
     print(child.pid, flush=True)
@@ -52,7 +52,7 @@ def namespace_of(process: int | str) -> str:
 
 
 def test_each_host_has_its_own_address() -> None:
-    with NetworkHosts.made("left", "right") as hosts, listening(hosts["left"]) as listener:
+    with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]) as listener:
         with call(hosts["right"], hosts["left"]):
             connection, (address, _) = listener.accept()
             connection.close()
@@ -60,7 +60,7 @@ def test_each_host_has_its_own_address() -> None:
 
 
 def test_nothing_of_the_machine_is_within_reach() -> None:
-    with NetworkHosts.made("left", "right") as hosts, listening(hosts["left"]) as listener:
+    with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]) as listener:
         # A machine's own network may have an answer for any address; this host hears nothing of it.
         with suppress(OSError), socket.create_connection(listener.getsockname(), SILENCE_S):
             pass
@@ -77,7 +77,7 @@ def test_nothing_of_the_machine_is_within_reach() -> None:
 
 def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
     """No connection is reset, and what was said meanwhile arrives afterwards; the others notice nothing."""
-    with NetworkHosts.made("left", "right", "other") as hosts, listening(hosts["left"]) as listener:
+    with NetworkHosts.create("left", "right", "other") as hosts, listening(hosts["left"]) as listener:
         with call(hosts["right"], hosts["left"]) as caller:
             answerer, _ = listener.accept()
             with answerer:
@@ -103,7 +103,7 @@ def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
 
 
 def test_a_cut_and_a_healing_may_be_repeated() -> None:
-    with NetworkHosts.made("left", "right") as hosts, listening(hosts["left"]):
+    with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]):
         hosts.cut("left")
         hosts.cut("left")
         hosts.heal("left")
@@ -113,7 +113,7 @@ def test_a_cut_and_a_healing_may_be_repeated() -> None:
 
 def test_what_is_started_on_a_host_is_there() -> None:
     machine = namespace_of("thread-self")
-    with NetworkHosts.made("left", "right") as hosts:
+    with NetworkHosts.create("left", "right") as hosts:
         with hosts["left"].entered():
             host = namespace_of("thread-self")
             child = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)

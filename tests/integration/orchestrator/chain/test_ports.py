@@ -110,8 +110,8 @@ def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
         reader=reader,
         lane=open_lane(anvil.rpc_url, deployment, write_key(tmp_path_factory.mktemp("keys") / "key", key)),
         mine=anvil.mine,
-        reorganise=lambda depth: anvil.ask("anvil_reorg", depth, []),
-        set_base_fee=lambda wei: anvil.ask("anvil_setNextBlockBaseFeePerGas", hex(wei)),
+        reorganise=lambda depth: anvil.rpc("anvil_reorg", depth, []),
+        set_base_fee=lambda wei: anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(wei)),
         first_block=reader.head().number + 1,
         deployment=deployment,
     )
@@ -121,8 +121,8 @@ def real_chain(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Chain:
 def chain(request: pytest.FixtureRequest) -> Iterator[Chain]:
     if request.param == "anvil":
         real, running = request.getfixturevalue("real_chain"), request.getfixturevalue("anvil")
-        running.ask("evm_setAutomine", False)
-        with running.undone():
+        running.rpc("evm_setAutomine", False)
+        with running.rolled_back():
             yield real
         return
     double = ChainDouble()

@@ -200,7 +200,7 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
 ) -> None:
     admin = terminal.token_file("admin", bearer(rig.admin))
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
+    rig.step_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
     watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
     assert terminal.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
     # No member signs.

@@ -48,7 +48,7 @@ def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
     second.run_once()
     assert rig.chain.pool_size == 1
     rig.chain.mine()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 

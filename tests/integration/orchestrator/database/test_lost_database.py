@@ -174,7 +174,7 @@ def test_worker_and_api_outlive_a_killed_server(
         mortal.start()
         eventually(lambda: indexed(rig) == 2)
     rig.execute_admission(0)
-    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
+    rig.step_until(lambda: rig.get("/v1/nodes")["items"])
     rig.close()
 
 

@@ -74,7 +74,7 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
     assert rig.post("/v1/drafts", draft) == action
     assert fault_of(rig, draft | {"rounds": 3}) == ("name", "taken")
     rig.sign_action(action)
-    (task,) = rig.turn_until(lambda: rig.get("/v1/tasks")["items"])
+    (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     assert task["terms"] == preview["terms"]
     assert rig.get(f"/v1/artifacts/{task['spec_digest']}") == preview["spec"]
     assert (task["name"], task["purpose"], task["requested_nodes"]) == (
@@ -97,7 +97,7 @@ def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
 
 
 def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     rig.put(TEMPLATE.canonical_bytes())
     assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
     assert fault_of(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == ("task_template", "unknown")
@@ -134,9 +134,9 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
 
     with monkeypatch.context() as patch:
         patch.setattr(rig.artifacts, "read", away)
-        rig.turn()
+        rig.step()
     assert offered(rig) == []
-    rig.turn()
+    rig.step()
     assert len(offered(rig)) == 1
     with rig.database.read() as unit, statements(rig.database) as sent:
         headings = unit[SpecRepository].summaries([TEMPLATE.digest, *(spec.digest for spec in specs)])

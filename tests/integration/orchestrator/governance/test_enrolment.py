@@ -96,7 +96,7 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     )
     assert rig.post("/v1/enrolments/1/approval", {}) == approved
     rig.sign_action(action)
-    rig.turn_until(lambda: ACCOUNT in rig.chain.state.nodes)
+    rig.step_until(lambda: ACCOUNT in rig.chain.state.nodes)
     assert rig.chain.state.nodes[ACCOUNT].signer == SIGNER
     rig.worker.run_once()
     node = rig.get(f"/v1/nodes/{ACCOUNT}")
@@ -332,7 +332,7 @@ def test_both_sides_by_their_commands(
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
     approved = ask_hub(hub_url, rig, tmp_path, "approve", "1")
     rig.sign_action(json.loads(approved.stdout)["data"])
-    rig.turn_until(lambda: rig.get("/v1/nodes")["items"])
+    rig.step_until(lambda: rig.get("/v1/nodes")["items"])
     refused = ask_hub(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
     assert refused.exit_code == 3
 
@@ -347,7 +347,7 @@ def test_both_sides_by_their_commands(
     assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 3
     ended = ask_hub(hub_url, rig, tmp_path, "end", "1")
     rig.sign_action(json.loads(ended.stdout)["data"])
-    rig.turn_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
+    rig.step_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
     assert json.loads(ask_hub(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"action": None}
     assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 0
     anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])

@@ -73,7 +73,7 @@ def test_an_operator_hands_in_what_its_node_signs(rig: Rig) -> None:
     answer = operator.post(path("rotations"), json=body)
     assert (answer.status_code, answer.json()["kind"]) == (202, "rotation")
     assert operator.post(path("rotations"), json=body).json()["intent"] == answer.json()["intent"]
-    rig.turn_until(lambda: node_of(rig)["signer"] == NEW_KEY.address)
+    rig.step_until(lambda: node_of(rig)["signer"] == NEW_KEY.address)
     assert operator.post(path("rotations"), json=body).json()["status"] == "mined", "again is harmless"
 
 
@@ -113,14 +113,14 @@ def test_one_nonce_is_one_message(rig: Rig) -> None:
 
 def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
     rig.start_task()
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
     rig.post("/v1/tasks/1/revocations", signed(Revocation(**header(nonce=1), task=1)))
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 3)
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 3)
     again = Revocation(**header(nonce=2), task=1)
     assert refusal(rig, "/v1/tasks/1/revocations", signed(again)) == (409, "not_approved")
     body = NODE.approval(DEPLOYMENT, 1, task_terms().digest, FOREVER_UNIX_S, nonce=2)
     rig.post("/v1/tasks/1/approvals", body)
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
 
     rig.execute_action(Dismiss(node=NODE.address))
     body = NODE.approval(DEPLOYMENT, 1, task_terms().digest, FOREVER_UNIX_S, nonce=3)
@@ -132,7 +132,7 @@ def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> N
     state = rig.round_in("training")
     proposer = BY_ADDRESS[state["proposers"][0]]
     rig.post(path("rotations", proposer), signed(rotation(node=proposer), by=proposer))
-    rig.turn_until(lambda: node_of(rig, proposer)["signer"] == NEW_KEY.address)
+    rig.step_until(lambda: node_of(rig, proposer)["signer"] == NEW_KEY.address)
     digest = rig.put(proposer.adapter(1))
     body = proposer.proposal(DOMAIN, state)
     assert refusal(rig, "/v1/tasks/1/rounds/1/proposals", body) == (422, "bad_signature")
@@ -192,7 +192,7 @@ def test_a_pause_aborts_the_round_without_faults_and_a_cancelled_task_ends_with_
     rig.execute_action(Cancel(task=1))
     assert rig.get("/v1/tasks/1")["status"] == "ending"
     rig.play_round(2)
-    rig.turn()
+    rig.step()
     task = rig.get("/v1/tasks/1")
     assert (task["status"], task["rounds_requested"], task["rounds_played"]) == ("cancelled", 2, 1)
     assert rig.get("/v1/intents?status=refused")["items"] == []
@@ -243,7 +243,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
 def test_the_approvals_that_stand_say_what_was_approved_and_where(rig: Rig) -> None:
     rig.start_task()
     assert rig.get("/v1/tasks/1/approvals")["items"] == []
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
     items = rig.get("/v1/tasks/1/approvals")["items"]
     assert [item["node"] for item in items] == sorted(rig.get("/v1/tasks/1")["approved"])
     (found,) = (item for item in items if item["node"] == NODE.address)
@@ -251,5 +251,5 @@ def test_the_approvals_that_stand_say_what_was_approved_and_where(rig: Rig) -> N
     assert found["policy_digest"] == sha256_digest(b"policy")
     assert found["block_number"] > 0
     rig.post("/v1/tasks/1/revocations", signed(Revocation(**header(nonce=1), task=1)))
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1/approvals")["items"]) == 3)
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1/approvals")["items"]) == 3)
     assert rig.auditor.get("/v1/tasks/2/approvals").status_code == 404

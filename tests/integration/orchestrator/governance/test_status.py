@@ -44,7 +44,7 @@ SITES, EGRESS = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/egress"
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig = Rig(tmp_path, databases.new(tmp_path))
     rig.start_task()
-    rig.turn_until(lambda: len(rig.get("/v1/tasks/1/approvals")["items"]) == len(NETWORKS))
+    rig.step_until(lambda: len(rig.get("/v1/tasks/1/approvals")["items"]) == len(NETWORKS))
     yield rig
     rig.close()
 

@@ -28,19 +28,19 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     rig.start_task_with_money(rounds=1)
     silent = rig.round_in("training")["voters"][0]
     rig.play_round(1, silent)
-    rig.turn_until(lambda: set(money(rig)["collateral"].values()) == {"0"})
+    rig.step_until(lambda: set(money(rig)["collateral"].values()) == {"0"})
     (fault,) = rig.get(f"/v1/faults?task=1&node={silent}")["items"]
     assert (fault["fault"], fault["fine"]["amount"]) == ("silent", str(COLLATERAL // 100))
 
     rig.execute_action(Waive(task=1, round=1, node=silent))
     assert rig.get("/v1/tasks/1/rounds/1")["faults"][0]["fine"]["is_waived"]
-    rig.turn()
+    rig.step()
     withdrawn = [each.amount for each in rig.chain.all_events if isinstance(each, events.Withdrawn)]
     assert sum(withdrawn) == len(NETWORKS) * COLLATERAL
     assert (money(rig)["claimed"], money(rig)["refunded"]) == ({}, "0")
 
     rig.chain.mine(seconds=task_terms().appeal_s)
-    rig.turn()
+    rig.step()
     paid, points = money(rig), rig.get("/v1/tasks/1")["points"]
     assert len(paid["claimed"]) == 3
     assert paid["claimed"] == {group: str(POOL * units // 10**6) for group, units in points.items() if units}
@@ -57,19 +57,19 @@ def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
     rig.execute_action(Dismiss(node=owner))
 
     rig.chain.mine(seconds=task_terms().appeal_s)
-    rig.turn_until(lambda: bool(money(rig)["claimed"]))
-    rig.turn()
+    rig.step_until(lambda: bool(money(rig)["claimed"]))
+    rig.step()
     assert str(group) not in money(rig)["claimed"]
     assert rig.get("/v1/intents?status=refused")["items"] == []
 
     rig.execute_action(Admit(node=owner, signer=owner, group=group))
-    rig.turn_until(lambda: str(group) in money(rig)["claimed"])
+    rig.step_until(lambda: str(group) in money(rig)["claimed"])
 
 
 def test_no_round_is_requested_until_the_collaterals_make_enough_seats(rig: Rig) -> None:
     rig.start_task(gate=DEPLOYMENT.treasury)
-    rig.turn()
-    rig.turn()
+    rig.step()
+    rig.step()
     assert "request_round" not in {each["kind"] for each in rig.get("/v1/intents")["items"]}
     rig.chain.pay_in(1, POOL, BY_ADDRESS)
     rig.round_in("training")

@@ -183,7 +183,7 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
     assert rig.anonymous.get("/", headers={"accept": "text/html"}).status_code == 200
     rotation = Rotation(**header(), signer=NEW_KEY.address)
     rig.post(f"/v1/nodes/{NODE.address}/rotations", signed(rotation))
-    rig.turn_until(lambda: rig.get(f"/v1/nodes/{NODE.address}")["signer"] == NEW_KEY.address)
+    rig.step_until(lambda: rig.get(f"/v1/nodes/{NODE.address}")["signer"] == NEW_KEY.address)
     assert who(rig, before).status_code == 401
     assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 401
     with pytest.raises(HubRejectedError, match="signing key"):

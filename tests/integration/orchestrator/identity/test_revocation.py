@@ -106,7 +106,9 @@ class Hub:
 
 @pytest.fixture
 def hub(tmp_path: Path, databases: Databases) -> Iterator[Hub]:
-    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookConfig(ReceiversDouble(), WebhookKey(b"key")))
+    rig = Rig(
+        tmp_path, databases.new(tmp_path), webhooks=WebhookConfig(ReceiversDouble(), WebhookKey(b"key"))
+    )
     yield Hub(rig, rig.app.state.services)
     rig.close()
 
@@ -279,7 +281,7 @@ def test_going_back_to_an_old_signing_key_revives_no_token(hub: Hub) -> None:
         rig.post(
             f"/v1/nodes/{NODE}/rotations", signed(Rotation(**header() | {"nonce": nonce}, signer=signer))
         )
-        rig.turn_until(lambda wanted=signer: rig.get(f"/v1/nodes/{NODE}")["signer"] == wanted)  # type: ignore[misc]
+        rig.step_until(lambda wanted=signer: rig.get(f"/v1/nodes/{NODE}")["signer"] == wanted)  # type: ignore[misc]
     assert rig.clock.unix_s < old.expires_unix_s
     assert hub.count_valid(old) == 0
 

@@ -84,7 +84,7 @@ def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
 def test_a_network_has_one_remark_of_a_kind_and_reads_only_its_own(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     for reason in ("first", "second"):
         assert rig.operator(ONE).put(f"/v1/tasks/1/refusals/{ONE}", json={"reason": reason}).is_success
     assert rig.operator(OTHER).put(f"/v1/tasks/1/refusals/{ONE}", json={"reason": "x"}).status_code == 403

@@ -77,7 +77,7 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
             rig.sign_action(rig.draft_admission(i), {"X-Correlation-Id": f"ticket-{i}"}) for i in (0, 1)
         ]
         for _ in range(3):
-            rig.turn()
+            rig.step()
     finally:
         logger.removeHandler(heard)
         logger.setLevel(logging.NOTSET)

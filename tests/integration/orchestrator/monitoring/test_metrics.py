@@ -113,7 +113,7 @@ def test_the_outbox_has_depth_and_age(rig: Rig) -> None:
     assert value(found, "collegium_outbox_oldest_seconds", status="queued") == 90
     assert value(found, "collegium_outbox_oldest_seconds", status="sent") == 0
     for _ in range(3):
-        rig.turn()
+        rig.step()
     found = scrape(rig)
     assert value(found, "collegium_outbox_intents", status="mined") == 1
     assert value(found, "collegium_outbox_oldest_seconds", status="queued") == 0

@@ -42,7 +42,7 @@ def test_requests_and_sends_are_spans(tmp_path: Path, exporter: InMemorySpanExpo
         rig.auditor.get(f"/v1/nodes?token={TOKEN_IN_QUERY}")
         rig.auditor.get("/healthz")
         for _ in range(2):
-            rig.turn()
+            rig.step()
         intent = rig.get("/v1/intents/1")
     finally:
         rig.close()

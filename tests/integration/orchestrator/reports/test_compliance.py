@@ -43,7 +43,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
     network = BY_ADDRESS[state["proposers"][0]]
     rig.put(network.adapter(2))
     rig.post("/v1/tasks/1/rounds/2/proposals", network.proposal(DOMAIN, state))
-    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds/2")["sealed"])
+    rig.step_until(lambda: rig.get("/v1/tasks/1/rounds/2")["sealed"])
     yield rig
     rig.close()
 

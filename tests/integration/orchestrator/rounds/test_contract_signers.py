@@ -152,7 +152,7 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
         body = approval(by=NETWORKS[1])
         answers = [rig.admin.post(APPROVALS, json=body) for _ in range(3)]
         assert [answer.status_code for answer in answers] == [422, 422, 429]
-        assert rig.signers.questions == 2
+        assert rig.signers.calls == 2
         assert rig.coordinator.post(APPROVALS, json=body).status_code == 422, "others are not in the way"
     finally:
         rig.close()
@@ -199,10 +199,10 @@ def approval(by: Network = NODE, **changes: Any) -> dict[str, Any]:
 def test_a_wallet_as_the_signing_key(rig: Rig) -> None:
     admit(rig, WALLET)
     intent = rig.post(APPROVALS, approval())["intent"]
-    rig.turn_until(lambda: rig.get(f"/v1/intents/{intent}")["status"] == "mined")
-    assert rig.signers.questions == 1
+    rig.step_until(lambda: rig.get(f"/v1/intents/{intent}")["status"] == "mined")
+    assert rig.signers.calls == 1
     rig.post(path("rotations"), signed(rotation()))
-    assert rig.signers.questions == 1, "what an account's key signed costs no question"
+    assert rig.signers.calls == 1, "what an account's key signed costs no question"
 
 
 def test_a_wallet_as_the_nodes_own_account(rig: Rig) -> None:
@@ -210,7 +210,7 @@ def test_a_wallet_as_the_nodes_own_account(rig: Rig) -> None:
     fields = {"node": WALLET, "nonce": 0, "expiry_unix_s": 1 << 40}
     body = signed(Rotation(**fields, signer=NETWORKS[2].address))
     rig.post(path("rotations", WALLET), body)
-    rig.turn_until(lambda: rig.get(f"/v1/nodes/{WALLET}")["signer"] == NETWORKS[2].address)
+    rig.step_until(lambda: rig.get(f"/v1/nodes/{WALLET}")["signer"] == NETWORKS[2].address)
 
 
 def test_what_no_wallet_accepts_is_refused(rig: Rig) -> None:
@@ -228,7 +228,7 @@ def test_the_chain_is_asked_last(rig: Rig) -> None:
         assert rig.admin.post(APPROVALS, json=body).status_code in {409, 422}
     answer = rig.admin.post(APPROVALS, json=approval(node=NETWORKS[3]))
     assert answer.status_code == 404
-    assert rig.signers.questions == 0
+    assert rig.signers.calls == 0
 
 
 def test_without_the_chain_there_is_no_verdict(rig: Rig) -> None:

@@ -52,9 +52,9 @@ def test_a_task_runs_through_all_its_rounds(rig: Rig) -> None:
 
 def test_a_round_waits_for_enough_approved_nodes(rig: Rig) -> None:
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     for _ in range(5):
-        rig.turn()
+        rig.step()
     assert rig.get("/v1/tasks/1")["rounds_requested"] == 0
     with rig.database.read() as unit:
         assert "refused" not in {each.status for each in unit[OutboxRepository].backlog()}
@@ -75,13 +75,13 @@ def test_silent_proposers_are_waited_for_until_the_deadline_and_the_round_is_pla
 def test_a_coordinator_is_started_once_for_a_round_and_again_when_it_ended(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
-    rig.turn_until(lambda: rig.flower.submitted)
+    rig.step_until(lambda: rig.flower.submitted)
     for _ in range(15):
-        rig.turn()
+        rig.step()
     assert rig.flower.submitted == [(1, 1)]
 
     rig.flower.statuses["1"] = "failed"
-    rig.turn_until(lambda: len(rig.flower.submitted) == 2)
+    rig.step_until(lambda: len(rig.flower.submitted) == 2)
     assert rig.flower.submitted == [(1, 1), (1, 1)]
 
 
@@ -90,13 +90,13 @@ def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(ri
     rig.start_task()
     rig.round_in("training")
     for _ in range(20):
-        rig.turn()
+        rig.step()
     with rig.database.read() as unit:
         tries = list_round_runs(unit, 1, 1)
     assert 2 <= len(tries) <= 6
     assert {run.status for run in tries} <= {"failed", "submitting"}
     rig.flower.is_down = False
-    rig.turn_until(lambda: rig.flower.submitted)
+    rig.step_until(lambda: rig.flower.submitted)
 
 
 def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> None:
@@ -104,7 +104,7 @@ def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> 
     with rig.database.write() as unit:
         unit.add(FlowerRunRecord(1, 1, rig.clock.unix_s))
     rig.round_in("training")
-    rig.turn_until(lambda: rig.flower.submitted == [(1, 1)])
+    rig.step_until(lambda: rig.flower.submitted == [(1, 1)])
     with rig.database.read() as unit:
         assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
@@ -112,10 +112,10 @@ def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> 
 def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
-    rig.turn_until(lambda: rig.flower.submitted)
+    rig.step_until(lambda: rig.flower.submitted)
     # A SuperLink that was killed and keeps nothing on disk.
     del rig.flower.statuses["1"]
-    rig.turn_until(lambda: len(rig.flower.submitted) == 2)
+    rig.step_until(lambda: len(rig.flower.submitted) == 2)
     with rig.database.read() as unit:
         assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
@@ -144,12 +144,12 @@ def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused
 
     rig.start_task(not_before_unix_s=rig.clock.unix_s + 100)
     rig.execute_action(NameHelper(helper=NETWORKS[0].address))
-    rig.turn()
-    rig.turn()
+    rig.step()
+    rig.step()
     assert attempts() == 0
     rig.chain.mine(seconds=100)
     for _ in range(16):
-        rig.turn()
+        rig.step()
     assert 2 <= attempts() <= 6
     rig.execute_action(NameHelper(helper=rig.lane.sender))
     rig.round_in("training")

@@ -52,10 +52,10 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
     first = BY_ADDRESS[state["proposers"][0]]
     secrets = [rig.put(first.adapter(1)), sha256_digest(REPORT)]
     rig.post(f"{ROUND}/proposals", first.proposal(DOMAIN, state))
-    rig.turn_until(lambda: rig.get(ROUND)["sealed"])
+    rig.step_until(lambda: rig.get(ROUND)["sealed"])
     early = rig.coordinator.post(f"{ROUND}/openings", json={"message": first.opening(state).model_dump()})
     assert early.json()["code"] == "wrong_phase"
-    rig.turn()
+    rig.step()
     told = all_that_is_told(rig, first.address)
     assert "put_artifact" in told
     rival = rig.operator(state["proposers"][1])
@@ -68,7 +68,7 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
     second = BY_ADDRESS[state["proposers"][1]]
     rig.put(second.adapter(1))
     rig.post(f"{ROUND}/proposals", second.proposal(DOMAIN, state))
-    rig.turn_until(lambda: len(rig.get(ROUND)["sealed"]) == 2)
+    rig.step_until(lambda: len(rig.get(ROUND)["sealed"]) == 2)
 
     rig.worker.reconciler = rig.new_worker().reconciler
     rig.chain.mine(seconds=task_terms().training_s)
@@ -84,7 +84,7 @@ def test_a_seal_that_went_past_the_hub_is_opened_by_who_knows_its_digests(rig: R
     node, digest = BY_ADDRESS[state["proposers"][0]], sha256_digest(adapter(55.0))
     body = node.proposal(DOMAIN, state, adapter_digest=digest)
     rig.chain.send(RelayProposal(Proposal.parse(body.pop("message")), **body))
-    rig.turn_until(lambda: len(rig.get(ROUND)["proposals"]) == 2)
+    rig.step_until(lambda: len(rig.get(ROUND)["proposals"]) == 2)
     assert rig.get(ROUND)["phase"] == "opening"
     sent = [each["node"] for each in rig.get("/v1/intents")["items"] if each["kind"] == "opening"]
     assert sorted(sent) == sorted(state["proposers"][1:])

@@ -254,7 +254,7 @@ def test_a_second_different_proposal(tmp_path: Path, databases: Databases) -> No
     assert accepted.json() == again.json()
     twice.refused(PROPOSALS, twice.proposal(adapter(55.0)), 409, "conflict")
 
-    twice.rig.turn()
+    twice.rig.step()
     repeated = twice.rig.coordinator.post(PROPOSALS, json=first)
     assert (repeated.status_code, repeated.json()["status"]) == (202, "mined")
     twice.refused(PROPOSALS, twice.proposal(adapter(55.0)), 409, "conflict")

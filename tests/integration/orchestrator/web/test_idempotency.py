@@ -46,7 +46,7 @@ def code(response: Response) -> tuple[int, str]:
 def test_the_same_request_is_answered_again(rig: Rig) -> None:
     first = admit(rig.admin, "k")
     rig.sign_action(first.json())
-    rig.turn()
+    rig.step()
     again = admit(rig.admin, "k")
     assert (first.status_code, first.json()["status"]) == (202, "waiting")
     assert (again.status_code, again.content) == (first.status_code, first.content)

@@ -78,7 +78,7 @@ def test_the_second_of_two_editors_is_told(tmp_path: Path, databases: Databases)
     rig.round_in("training")
     seen = rig.admin.get("/v1/tasks/1").headers["etag"]
     rig.sign_action(rig.post("/v1/tasks/1/pause", {}, {"If-Match": seen}))
-    rig.turn_until(lambda: rig.get("/v1/tasks/1")["status"] == "paused")
+    rig.step_until(lambda: rig.get("/v1/tasks/1")["status"] == "paused")
     late = rig.admin.post("/v1/tasks/1/cancellation", headers={"If-Match": seen})
     assert (late.status_code, late.json()["code"]) == (412, "precondition_failed")
     assert rig.get("/v1/tasks/1")["status"] == "paused"

@@ -95,7 +95,7 @@ def receiver() -> Iterator[Receiver]:
 
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
-    rig = Rig(tmp_path, databases.new(tmp_path), outlet=WebhookConfig(HttpReceivers(development=True), KEY))
+    rig = Rig(tmp_path, databases.new(tmp_path), webhooks=WebhookConfig(HttpReceivers(development=True), KEY))
     # The standard's library compares with this machine's clock.
     rig.clock.unix_s = int(time.time())
     yield rig

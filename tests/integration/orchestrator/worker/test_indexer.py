@@ -64,7 +64,7 @@ def test_an_index_from_scratch_after_faults_pauses_and_waivers_is_the_same(rig: 
     revealing = rig.round_in("revealing")
     for node in revealing["voters"][1:]:
         rig.post("/v1/tasks/1/rounds/1/reveals", BY_ADDRESS[node].reveal(revealing))
-    rig.turn()
+    rig.step()
     rig.chain.mine(seconds=100)
     rig.attest_all()
     rig.round_in("final")
@@ -82,7 +82,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     node = BY_ADDRESS[state["proposers"][0]]
     rig.put(node.adapter(1))
     rig.post("/v1/tasks/1/rounds/1/proposals", node.proposal(DOMAIN, state))
-    rig.turn()
+    rig.step()
     with rig.database.read() as unit:
         (before,) = [each for each in unit[OutboxRepository].settled_from_block(1) if "proposal" in each.key]
     assert len(rig.get("/v1/tasks/1/rounds/1")["sealed"]) == 1
@@ -90,7 +90,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     rig.chain.reorganise(1)
     rig.worker.indexer.run_once()
     assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == []
-    rig.turn_until(lambda: rig.get("/v1/tasks/1/rounds/1")["sealed"])
+    rig.step_until(lambda: rig.get("/v1/tasks/1/rounds/1")["sealed"])
 
     with rig.database.read() as unit:
         after = unit[OutboxRepository].by_id(before.id)
@@ -117,7 +117,7 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
     new = rig.round_in("training")
     assert new["context"] != old["context"]
     for _ in range(10):
-        rig.turn()
+        rig.step()
     assert rig.get("/v1/tasks/1/rounds/1")["sealed"] == []
     closed = rig.play_round(1)
     assert len(closed["proposals"]) == 3
@@ -125,12 +125,12 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
 
 def test_a_task_whose_creation_vanished_is_created_once(rig: Rig) -> None:
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
-    rig.turn()
+    rig.step_until(lambda: rig.chain.state.tasks)
+    rig.step()
     rig.chain.reorganise(rig.chain.head().number)
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     for _ in range(5):
-        rig.turn()
+        rig.step()
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
@@ -139,7 +139,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
     rig: Rig, tmp_path: Path, forgets: bool
 ) -> None:
     rig.start_task()
-    rig.turn_until(lambda: len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
+    rig.step_until(lambda: len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
     with rig.database.read() as unit:
         (created,) = [
             each
@@ -147,11 +147,11 @@ def test_approvals_that_come_back_with_their_task_still_count(
             if isinstance(each.call, ExecuteAction)
         ]
     assert created.block_number is not None
-    rig.turn()
+    rig.step()
     rig.chain.reorganise(rig.chain.head().number - created.block_number + 1)
     if forgets:
         rig.chain.forget_pool()
-    rig.turn_until(lambda: rig.chain.state.tasks and len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
+    rig.step_until(lambda: rig.chain.state.tasks and len(rig.chain.state.tasks[1].approved) == len(NETWORKS))
     rig.play_round(1)
     assert not rig.get("/v1/intents?status=refused")["items"]
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
@@ -160,7 +160,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
 def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     rig.worker.run_once()
     node = NETWORKS[0]
     body = node.approval(DEPLOYMENT, 1, task_terms().digest, rig.clock.unix_s + 10_000)
@@ -178,8 +178,8 @@ def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(ri
     # The outbox comes first: the chain that it asks is not the one that was indexed.
     rig.worker.outbox.run_once(finalises=False)
     assert not rig.get("/v1/intents?status=refused")["items"]
-    rig.turn_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].approved)
-    rig.turn()
+    rig.step_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].approved)
+    rig.step()
     assert rig.get("/v1/tasks/1")["approved"] == [node.address]
     assert not rig.get("/v1/intents?status=refused")["items"]
 
@@ -190,7 +190,7 @@ def test_a_reorganisation_of_nothing_but_empty_blocks(rig: Rig, tmp_path: Path) 
     rig.chain.mine(3)
     rig.worker.run_once()
     rig.chain.reorganise(2)
-    rig.turn()
+    rig.step()
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
     assert sum(isinstance(event, RoundRequested) for event in rig.chain.all_events) == 1
 
@@ -285,16 +285,16 @@ def steps_of_a_round(rig: Rig) -> Iterator[str]:
     rig.round_in("training")
     yield "training"
     rig.propose_all()
-    rig.turn()
+    rig.step()
     yield "proposed"
     rig.commit_all()
-    rig.turn()
+    rig.step()
     yield "committed"
     rig.reveal_all()
-    rig.turn()
+    rig.step()
     yield "revealed"
     rig.attest_all()
-    rig.turn()
+    rig.step()
     yield "attested"
     rig.round_in("final")
     yield "final"
@@ -396,7 +396,7 @@ def test_others_write_while_much_is_indexed(
 def test_a_rewind_that_dies_changes_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.start_task()
     rig.propose_all()
-    rig.turn()
+    rig.step()
     before = projection(rig)
     rig.chain.reorganise(4)
 
@@ -467,7 +467,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
     for index in range(len(NETWORKS)):
         rig.execute_admission(index)
     for _ in range(RULES.confirmations + 1):
-        rig.turn()
+        rig.step()
     with rig.database.read() as unit:
         assert all(
             intent.status is IntentStatus.FINAL for intent in unit[OutboxRepository].settled_from_block(0)
@@ -476,7 +476,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
     rig.worker.indexer.run_once()
     assert "`confirmations`" in caplog.text
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
-    rig.turn_until(lambda: len(rig.get("/v1/nodes")["items"]) == len(NETWORKS))
+    rig.step_until(lambda: len(rig.get("/v1/nodes")["items"]) == len(NETWORKS))
 
 
 def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig) -> None:
@@ -489,7 +489,7 @@ def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig)
     # The outbox saw the block; the indexer did not.
     rig.chain.reorganise(1)
     rig.worker.indexer.run_once()
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
 
 
 def test_an_advance_that_came_back_and_ended_an_earlier_phase_is_asked_for_again(rig: Rig) -> None:

@@ -98,9 +98,9 @@ def play_with_reorganisations(rig: Rig) -> None:
     """A round in whose every phase blocks leave the chain, and the messages in them come back."""
 
     def lose(depth: int) -> None:
-        rig.turn()
+        rig.step()
         rig.chain.reorganise(depth)
-        rig.turn()
+        rig.step()
 
     rig.start_task()
     lose(1)
@@ -287,7 +287,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.admit_networks()
-    rig.turn()
+    rig.step()
     execute(rig, edited("node", '"absences":0', '"absences":7'))
     before = dump(rig)
     other = WorkerLease(rig.database, rig.clock, "worker", LEASE_S)
@@ -343,19 +343,19 @@ def test_what_a_reorganisation_took_is_sent_again_by_a_rebuild_that_comes_before
 ) -> None:
     rig.admit_networks()
     rig.execute_create_task()
-    rig.turn_until(lambda: rig.chain.state.tasks)
-    rig.turn()
+    rig.step_until(lambda: rig.chain.state.tasks)
+    rig.step()
     rig.chain.reorganise(rig.chain.head().number - 1)
     assert not rig.chain.state.tasks
     repairs.rebuild()
     assert repairs.new().first_difference()[0] is None
-    rig.turn_until(lambda: rig.chain.state.tasks)
+    rig.step_until(lambda: rig.chain.state.tasks)
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
 def test_a_chain_that_moves_is_asked_again_later(rig: Rig, repairs: Repairs) -> None:
     rig.admit_networks()
-    rig.turn()
+    rig.step()
     chain = rig.chain
 
     class Moving(_Mortal):
@@ -371,12 +371,12 @@ def test_a_chain_that_moves_is_asked_again_later(rig: Rig, repairs: Repairs) -> 
 def test_a_projection_that_never_stands_still_is_no_verdict(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rig.turn()
+    rig.step()
     follow: Callable[[Replica, Block], None] = Replica.follow
 
     def while_the_worker_works(self: Replica, until: Block) -> None:
         follow(self, until)
-        rig.turn()
+        rig.step()
 
     monkeypatch.setattr(Replica, "follow", while_the_worker_works)
     with pytest.raises(ConflictError, match="too quickly"):

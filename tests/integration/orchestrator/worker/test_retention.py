@@ -46,7 +46,7 @@ def is_stored(rig: Rig, digest: str) -> bool:
 
 
 def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     digest = rig.put(b"nobody names this")
     age(rig, 29)
     assert retention(rig).sweep() == []
@@ -57,7 +57,7 @@ def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
 
 
 def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     digest = rig.put(b"nobody names this")
     age(rig, 31)
     file = rig.artifacts._path(digest)
@@ -69,7 +69,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
 
 
 def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    rig.turn()
+    rig.step()
     digest = rig.put(b"nobody names this, and somebody has just put it again")
     file = rig.artifacts._path(digest)
 
@@ -107,7 +107,7 @@ def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
 
 
 def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     rig.execute_create_task()
     age(rig, 400)
     assert retention(rig).sweep() == []
@@ -117,7 +117,7 @@ def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
 def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
-    rig.turn()
+    rig.step()
     assert rig.get("/v1/tasks/1/rounds/1")["proposals"] == []
     age(rig, 400)
     assert retention(rig).sweep() == []
@@ -137,19 +137,19 @@ def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
     digest = rig.put(b"nobody names this")
     age(rig, 400)
     assert retention(rig).sweep() == []
-    rig.turn()
+    rig.step()
     rig.clock.unix_s += 2 * DAY_S
     assert retention(rig).sweep() == []
     with rig.database.write() as unit:
         unit[ProjectionRepository].clear()
     assert retention(rig).sweep() == []
     rig.clock.unix_s -= 2 * DAY_S
-    rig.turn()
+    rig.step()
     assert retention(rig).sweep() == [digest]
 
 
 def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     digest = sha256_digest(b"0123456789")
     headers = {"Content-Range": "bytes 0-4/10"}
     assert (
@@ -166,7 +166,7 @@ def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
 
 
 def test_the_worker_sweeps(rig: Rig) -> None:
-    rig.turn()
+    rig.step()
     digest = rig.put(b"nobody names this")
     age(rig, 31)
     replace(rig.new_worker(), retention=retention(rig)).run_once()

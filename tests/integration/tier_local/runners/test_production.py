@@ -444,8 +444,8 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
     assert attempts.pop() == {"reads": ""}
     assert len(attempts) > 1000
     relayed = [attempt for attempt in attempts if "what" in attempt]
-    assert [attempt for attempt in relayed if attempt["told"] != ["unauthenticated", "refused"]] == []
-    assert {attempt["told"][0] for attempt in attempts} & {"ok", None} == set()
+    assert [attempt for attempt in relayed if attempt["reply"] != ["unauthenticated", "refused"]] == []
+    assert {attempt["reply"][0] for attempt in attempts} & {"ok", None} == set()
 
     assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
     assert report_in(tmp_path)["sites_left_out"] == {kit.name: "no reply"}

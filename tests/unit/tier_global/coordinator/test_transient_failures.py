@@ -60,7 +60,7 @@ def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch:
 
     def run(connection: int, request: Request) -> Reply | None:
         node = sim.nodes[sim.connections[connection]]
-        return node.answer(request, behind if node.address == late else sim.chain)  # type: ignore[arg-type]
+        return node.handle(request, behind if node.address == late else sim.chain)  # type: ignore[arg-type]
 
     monkeypatch.setattr(sim, "run", run)
     assert sim.coordinate() is Phase.FINAL

@@ -65,7 +65,7 @@ def first(sim: Sim) -> SimNode:
 
 
 def ask(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
-    return (node or first(sim)).answer(request, sim.chain)
+    return (node or first(sim)).handle(request, sim.chain)
 
 
 def train_request(**changes: Any) -> TrainRequest:
@@ -111,7 +111,7 @@ def test_a_node_signs_the_challenge(sim: Sim) -> None:
 def test_the_inner_tier_is_told_the_policy_that_the_chain_says_was_approved(sim: Sim) -> None:
     ask(sim, train_request())
 
-    assert [job.policy_digest for job in first(sim).inner.asked] == [POLICY_DIGEST]
+    assert [job.policy_digest for job in first(sim).inner.received] == [POLICY_DIGEST]
 
 
 def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,7 +119,7 @@ def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytes
     sim.chain.rounds_played = 3
 
     assert isinstance(ask(sim, train_request(round=12)), TrainReply)
-    assert [job.round_number for job in first(sim).inner.asked] == [4]
+    assert [job.round_number for job in first(sim).inner.received] == [4]
 
 
 def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,7 +40,7 @@ def broadcast_proposals(rig: Rig) -> Any:
 
 def end(rig: Rig) -> None:
     for _ in range(8):
-        rig.turn()
+        rig.step()
 
 
 def test_what_waits_together_is_one_transaction_and_settles_apart(rig: Rig) -> None:
@@ -72,7 +72,7 @@ def test_a_message_that_the_batch_skips_is_refused_with_its_reason(rig: Rig) -> 
     assert [each.status for each in (first, third)] == [IntentStatus.MINED] * 2
     assert (second.status, second.error) == (IntentStatus.REFUSED, "AlreadySent")
     assert rig.get(f"/v1/intents/{second.id}")["final"] is False
-    rig.turn()
+    rig.step()
     end(rig)
     assert rig.get(f"/v1/intents/{second.id}")["final"] is True
 
