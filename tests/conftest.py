@@ -43,7 +43,7 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _authorities_read_once() -> Iterator[None]:
+def _cached_ssl_contexts() -> Iterator[None]:
     """httpx reads all certificate authorities for each client, which takes 50 ms; tests make thousands."""
 
     @cache
@@ -111,12 +111,12 @@ def _is_other_kind(kind: str, case: str) -> bool:
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator["PostgresqlServer"]:
     """A PostgreSQL server for the session. Without one the test is skipped, or fails where nothing may be."""
-    from tests.support.postgresql import PostgresqlMissing, running_postgresql
+    from tests.support.postgresql import PostgresqlMissingError, running_postgresql
 
     try:
         running = running_postgresql()
         server = running.__enter__()
-    except PostgresqlMissing as error:
+    except PostgresqlMissingError as error:
         pytest.skip(str(error))
     yield server
     running.__exit__(None, None, None)
@@ -157,19 +157,19 @@ def module_databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
 def _databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
     from tests.support.databases import PostgresqlDatabases, SqliteDatabases
 
-    made: Databases = SqliteDatabases()
+    databases_of_kind: Databases = SqliteDatabases()
     if request.param == "postgresql":
-        made = PostgresqlDatabases(request.getfixturevalue("postgresql_pool"))
-    yield made
-    made.close()
+        databases_of_kind = PostgresqlDatabases(request.getfixturevalue("postgresql_pool"))
+    yield databases_of_kind
+    databases_of_kind.close()
 
 
 @pytest.fixture(scope="session")
 def namespaces() -> None:
     """For tests that need network namespaces. Without them they are skipped, or fail where nothing may be."""
-    from tests.support.network_hosts import why_impossible
+    from tests.support.network_hosts import unavailable_reason
 
-    if (reason := why_impossible()) is not None:
+    if (reason := unavailable_reason()) is not None:
         pytest.skip(reason)
 
 

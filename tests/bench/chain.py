@@ -46,7 +46,7 @@ from tests.bench._hub import process, wait_until_it_answers
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, REPORT, Network, adapter, task_spec, terms_of
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, REPORT, Network, adapter, build_terms, task_spec
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = 200, 2, 20, 16, 64
 CLIENTS = 64
@@ -265,7 +265,7 @@ def submit_task(
     """A task that all nodes approve, whose first parent is stored; not measured."""
     consortium.put(spec.canonical_bytes())
     drawn = len(consortium.networks)
-    terms = terms_of(
+    terms = build_terms(
         spec,
         rounds=rounds,
         min_seats=voters,

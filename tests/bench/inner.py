@@ -185,7 +185,7 @@ def _frozen_site(folder: Path) -> list[Row]:
         measure("machine gone at work", killed, lambda: federation.freeze(killed, signal.SIGKILL))
         federation.processes.pop(killed).wait()
         federation.start(killed)
-        _wait_for(lambda: federation.times_let_in(killed) > 1, f"{killed} is back")
+        _wait_for(lambda: federation.connection_count(killed) > 1, f"{killed} is back")
         again = _ask(federation, "all-are-back", federation.network_file("all.json"))
         _require(again.wait() == 0, again)
     said = ", ".join(f"{what} {seconds:+.1f} s" for what, seconds in over_s.items())
@@ -265,7 +265,7 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
         for name in ("server", *sites):
             federation.start(name)
         _wait_for(lambda: get_running_pid(federation.kits["server"]) is not None, "the server runs")
-        _wait_for(federation.all_sites_are_in, "all sites are in")
+        _wait_for(federation.all_sites_connected, "all sites are in")
         yield federation
     finally:
         for site in federation.processes:

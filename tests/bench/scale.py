@@ -84,7 +84,7 @@ def run() -> list[Row]:
         for node, network in hub.networks.items():
             config = _write_node(hub, folder, network)
             rig.start_node(node, config, hub_url=to_api[node].url, superlink_url=to_link[node].url)
-        until(lambda: all(map(rig.answering_pids, hub.networks)), 4 * START_TIMEOUT_S, "the nodes")
+        until(lambda: all(map(rig.message_handler_pids, hub.networks)), 4 * START_TIMEOUT_S, "the nodes")
 
         starter = rig.daemons[SUPERLINK].pid
         (superlink,) = psutil.Process(starter).children()

@@ -23,7 +23,7 @@ from deploy.demo.profile import NETWORK_NAMES
 from deploy.demo.services import hub_environment
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
-from tests.hostile.target import RunningCopy, read_until, running_demo, wait_for_hub
+from tests.hostile.target import Target, read_until, running_demo, wait_for_hub
 from tests.support.dashboard_scenario import message
 
 ROUND_MS = 900_000
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.timeout(1_800)
 
 @dataclass
 class Run:
-    copy: RunningCopy
+    copy: Target
     output: Iterator[bytes]
 
     def collegium(self, *arguments: str | Path) -> str:

@@ -34,9 +34,9 @@ class Anvil:
         """One JSON-RPC call."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
         # Plain http: loading certificates would take longer than the call.
-        answer = httpx.post(self.rpc_url, json=body, timeout=10, verify=False).json()
-        assert "error" not in answer, answer
-        return answer["result"]
+        response = httpx.post(self.rpc_url, json=body, timeout=10, verify=False).json()
+        assert "error" not in response, response
+        return response["result"]
 
     def mine(self, blocks: int = 1) -> None:
         """Seal empty blocks."""

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tests.chain.anvil import Anvil, running_anvil
-from tests.chain.driver import Stage
-from tests.chain.history import Story, tell
+from tests.chain.driver import ChainDriver
+from tests.chain.history import ChainHistory, build_history
 from tests.chain.world import Script, World
 
 
@@ -42,14 +42,14 @@ def played(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 
 
 @pytest.fixture(scope="session")
-def story(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Story]:
+def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainHistory]:
     """A chain of its own on which the story was told. Only to be read."""
     folder = tmp_path_factory.mktemp("story")
     with running_anvil(folder / "anvil.log") as running:
-        yield tell(running, folder / "artifacts")
+        yield build_history(running, folder / "artifacts")
 
 
 @pytest.fixture
-def make_stage(anvil: Anvil, tmp_path: Path) -> Callable[..., Stage]:
+def make_driver(anvil: Anvil, tmp_path: Path) -> Callable[..., ChainDriver]:
     """Makes a stage on the session's chain."""
-    return lambda **more: Stage(anvil, tmp_path / "artifacts", **more)
+    return lambda **more: ChainDriver(anvil, tmp_path / "artifacts", **more)

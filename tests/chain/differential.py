@@ -13,7 +13,7 @@ from contracts.protocol.abi import ContractName
 from contracts.protocol.events import Event, RelaySkipped
 from contracts.protocol.governance_actions import GovernanceAction, GovernanceActionFile
 from contracts.protocol.settlement import sort_addresses
-from tests.chain.evm import FUNDERS, EvmChain, Refused, error_selectors
+from tests.chain.evm import FUNDERS, EvmChain, RevertError, error_selectors
 from tests.chain.reference import Reference, Task
 
 # Most views are asked the same, and answer the same, again and again.
@@ -21,7 +21,7 @@ _calldata = lru_cache(maxsize=1024)(views.calldata)
 _decoded = lru_cache(maxsize=1024)(views.decode_result)
 
 
-class Twins:
+class DifferentialHarness:
     """``reached`` counts the events and errors that came up. A call returns whether it was taken."""
 
     def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
@@ -61,7 +61,7 @@ class Twins:
             for index, (function, *arguments) in enumerate(calls):
                 try:
                     getattr(self.reference, function)(*arguments)
-                except Refused as error:
+                except RevertError as error:
                     skipped = RelaySkipped(
                         index, format_digest(keccak(items[index])), error_selectors()[str(error)]
                     )
@@ -85,52 +85,56 @@ class Twins:
         return not isinstance(actual, str)
 
     def compare_task(self, task: Task) -> None:
-        self._shows(task.view(), "Lens", "taskOf", task.number)
-        self._shows(task.latest.view(), "Lens", "roundOf", *task.place)
-        self._shows(self.reference.next_seats(task), "Lens", "seatsOf", task.number)
-        self._shows(self.reference.is_due(task.latest), "Rounds", "isDue", task.number)
-        self._shows(task.earned, "Rounds", "earnedOf", task.number)
-        self._shows(self.reference.total_owed(), "Treasury", "totalOwed")
+        self._assert_view(task.view(), "Lens", "taskOf", task.number)
+        self._assert_view(task.latest.view(), "Lens", "roundOf", *task.place)
+        self._assert_view(self.reference.next_seats(task), "Lens", "seatsOf", task.number)
+        self._assert_view(self.reference.is_due(task.latest), "Rounds", "isDue", task.number)
+        self._assert_view(task.earned, "Rounds", "earnedOf", task.number)
+        self._assert_view(self.reference.total_owed(), "Treasury", "totalOwed")
 
     def compare_everything(self) -> None:
         reference, at = self.reference, self.chain.deployment
-        self._shows(reference.members, "Council", "members")
-        self._shows(reference.threshold, "Council", "threshold")
-        self._shows(reference.helper, "Registry", "helper")
-        self._shows(tuple(reference.nodes), "Registry", "nodes")
+        self._assert_view(reference.members, "Council", "members")
+        self._assert_view(reference.threshold, "Council", "threshold")
+        self._assert_view(reference.helper, "Registry", "helper")
+        self._assert_view(tuple(reference.nodes), "Registry", "nodes")
         for node, view in reference.nodes.items():
-            self._shows(view, "Registry", "nodeOf", node)
-            self._shows(reference.owners[view.group], "Registry", "ownerOf", view.group)
-            self._shows(reference.payees[view.group], "Registry", "payeeOf", view.group)
-            self._shows(reference.is_pay_held(view.group), "Registry", "isPayHeld", view.group)
-            self._shows(reference.nonces[at.registry_domain, node], "Registry", "nonces", node)
-            self._shows(reference.nonces[at.tasks_domain, node], "Tasks", "nonces", node)
+            self._assert_view(view, "Registry", "nodeOf", node)
+            self._assert_view(reference.owners[view.group], "Registry", "ownerOf", view.group)
+            self._assert_view(reference.payees[view.group], "Registry", "payeeOf", view.group)
+            self._assert_view(reference.is_pay_held(view.group), "Registry", "isPayHeld", view.group)
+            self._assert_view(reference.nonces[at.registry_domain, node], "Registry", "nonces", node)
+            self._assert_view(reference.nonces[at.tasks_domain, node], "Tasks", "nonces", node)
         for account, amount in reference.tokens.items():
-            self._shows(amount, "TestToken", "balanceOf", account)
+            self._assert_view(amount, "TestToken", "balanceOf", account)
         for number, task in reference.tasks.items():
             self.compare_task(task)
-            self._shows(task.funded.total(), "Treasury", "fundedOf", number)
-            self._shows(task.booked, "Treasury", "roundsBooked", number)
+            self._assert_view(task.funded.total(), "Treasury", "fundedOf", number)
+            self._assert_view(task.booked, "Treasury", "roundsBooked", number)
             for round_number, state in enumerate(task.rounds, 1):
-                self._shows(state.view(), "Lens", "roundOf", number, round_number)
+                self._assert_view(state.view(), "Lens", "roundOf", number, round_number)
             for node, view in reference.nodes.items():
-                self._shows(task.held[node], "Treasury", "collateralOf", number, node)
-                self._shows(task.points[view.group], "Rounds", "pointsOf", number, view.group)
-                self._shows(
+                self._assert_view(task.held[node], "Treasury", "collateralOf", number, node)
+                self._assert_view(task.points[view.group], "Rounds", "pointsOf", number, view.group)
+                self._assert_view(
                     reference.claimable(task, view.group), "Treasury", "claimableOf", number, view.group
                 )
             for funder in FUNDERS:
-                self._shows(reference.refundable(task, funder), "Treasury", "refundableOf", number, funder)
+                self._assert_view(
+                    reference.refundable(task, funder), "Treasury", "refundableOf", number, funder
+                )
 
-    def _shows(self, expected: object, contract: ContractName, function: str, *arguments: object) -> None:
-        answer = self.chain.call(self._addresses[contract], _calldata(contract, function, *arguments))
+    def _assert_view(
+        self, expected: object, contract: ContractName, function: str, *arguments: object
+    ) -> None:
+        response = self.chain.call(self._addresses[contract], _calldata(contract, function, *arguments))
         kind = tuple[str, ...] if isinstance(expected, tuple) else type(expected)
-        actual = _decoded(kind, contract, function, answer)
+        actual = _decoded(kind, contract, function, response)
         assert actual == expected, f"{function}{arguments} shows {actual}, the reference {expected}"
 
 
 def _outcome(call: Callable[[], list[Event] | None]) -> list[Event] | str | None:
     try:
         return call()
-    except Refused as error:
+    except RevertError as error:
         return str(error)

@@ -57,14 +57,14 @@ from tests.support.views import Views
 TOKEN = 10**18
 RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 """Anvil's first development account."""
-GIVER = to_checksum_address("0x" + "c0ffee" + "00" * 16 + "01")
+FUNDER = to_checksum_address("0x" + "c0ffee" + "00" * 16 + "01")
 FOUNDERS = tuple(keccak(text=f"member {number}") for number in range(3))
 """The keys of the first council; two have to sign."""
 COUNCIL_LINE = f"council 2 {' '.join(map(derive_address, FOUNDERS))}"
 """What a validator pins."""
 APPEAL_S = 2_000
 PHASE_S = 1_000
-LATER_UNIX_S = 1 << 40
+NO_EXPIRY_UNIX_S = 1 << 40
 MINED_TIMEOUT_S = 30.0
 _GAS = 12_000_000
 MANIFEST = Manifest(
@@ -86,7 +86,7 @@ def adapter_file(*seed: int) -> bytes:
 
 
 @dataclass(frozen=True)
-class Acts:
+class RoundScript:
     """What the drawn nodes do in one round; the default is an honest round that becomes final."""
 
     silent_proposers: frozenset[str] = frozenset()
@@ -106,7 +106,7 @@ class Acts:
     """Voter → the digest it attests, where it is not the aggregate's."""
 
 
-class Stage:
+class ChainDriver:
     """A deployment with admitted nodes on which rounds are played; with ``collateral``, a treasury."""
 
     def __init__(
@@ -130,8 +130,8 @@ class Stage:
         """The members that sign orders, and their keys."""
         self.deployment = deployment or self._deploy([derive_address(key) for key in founders], collateral)
         self.views = Views(self.deployment, self._call)
-        self.account_key_of: dict[str, bytes] = {}
-        self.key_of: dict[str, bytes] = {}
+        self.account_keys: dict[str, bytes] = {}
+        self.signing_keys: dict[str, bytes] = {}
         self.nodes: list[str] = []
         for group in groups:
             self.admit(group)
@@ -141,9 +141,9 @@ class Stage:
     def rpc(self, method: str, *parameters: object) -> Any:
         """One JSON-RPC call."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        answer = self._client.post(self.anvil.rpc_url, json=body).json()
-        assert "error" not in answer, answer
-        return answer["result"]
+        response = self._client.post(self.anvil.rpc_url, json=body).json()
+        assert "error" not in response, response
+        return response["result"]
 
     def block(self) -> int:
         """The newest block's number."""
@@ -159,7 +159,7 @@ class Stage:
         """Send a call of the rounds contract."""
         self.send("Rounds", function, *arguments, sender=sender)
 
-    def send_past_the_council(self, call: GovernanceCall) -> None:
+    def send_as_council(self, call: GovernanceCall) -> None:
         """Act in the council's name with no order, as only the owner of a false chain can."""
         self.rpc("anvil_setBalance", self.deployment.council, hex(10**21))
         self.transact(self.deployment.council, self.deployment.addresses[call.CONTRACT], call.calldata)
@@ -184,8 +184,8 @@ class Stage:
         account_key = keccak(text=f"node {len(self.nodes)} of {self.deployment.rounds}")
         node = derive_address(account_key)
         self.nodes.append(node)
-        self.account_key_of[node], self.key_of[node] = account_key, keccak(account_key)
-        signer = derive_address(self.key_of[node])
+        self.account_keys[node], self.signing_keys[node] = account_key, keccak(account_key)
+        signer = derive_address(self.signing_keys[node])
         if self.views.read(str, "Registry", "ownerOf", group) in self.nodes:
             self.send_as_owner("consent", GroupConsent, group, member=node, signer=signer)
         self.execute_action(Admit(node=node, signer=signer, group=group))
@@ -195,21 +195,21 @@ class Stage:
         """Send the registry a message that the group's owner signs."""
         owner = self.views.read(str, "Registry", "ownerOf", group)
         message = kind(group=group, **fields, **self._next("Registry", owner))
-        signature = message.sign(self.deployment.registry_domain, self.account_key_of[owner])
+        signature = message.sign(self.deployment.registry_domain, self.account_keys[owner])
         self.send("Registry", function, message, signature)
 
     def rotate(self, node: str, signer: str | None = None) -> None:
         """A node takes a new key, or names a wallet for which its key signs."""
         if signer is None:
-            self.key_of[node] = keccak(self.key_of[node])
+            self.signing_keys[node] = keccak(self.signing_keys[node])
         rotation = Rotation(
-            signer=signer or derive_address(self.key_of[node]), **self._next("Registry", node)
+            signer=signer or derive_address(self.signing_keys[node]), **self._next("Registry", node)
         )
         self.send(
             "Registry",
             "rotate",
             rotation,
-            rotation.sign(self.deployment.registry_domain, self.account_key_of[node]),
+            rotation.sign(self.deployment.registry_domain, self.account_keys[node]),
         )
 
     def create_task(self, *, rounds: int, spec: Mapping[str, object] | None = None, **changes: object) -> int:
@@ -246,12 +246,16 @@ class Stage:
         message = Approval(
             task=task, terms_digest=digest, policy_digest=ZERO_DIGEST, **self._next("Tasks", node)
         )
-        self.send("Tasks", "approve", message, message.sign(self.deployment.tasks_domain, self.key_of[node]))
+        self.send(
+            "Tasks", "approve", message, message.sign(self.deployment.tasks_domain, self.signing_keys[node])
+        )
 
     def revoke(self, task: int, node: str) -> None:
         """A node takes its approval back."""
         message = Revocation(task=task, **self._next("Tasks", node))
-        self.send("Tasks", "revoke", message, message.sign(self.deployment.tasks_domain, self.key_of[node]))
+        self.send(
+            "Tasks", "revoke", message, message.sign(self.deployment.tasks_domain, self.signing_keys[node])
+        )
 
     # --- rounds
 
@@ -271,42 +275,44 @@ class Stage:
         self.rounds("requestRound", task)
         return self.views.task(task).rounds_requested
 
-    def play(self, task: int, number: int, acts: Acts, *, until: Phase | None = None) -> int:
+    def play(self, task: int, number: int, script: RoundScript, *, until: Phase | None = None) -> int:
         """Play a drawn round to its close, or until it enters a phase; returns its number."""
         while not (phase := self.view(task, number).phase).closed and phase is not until:
-            self.submit_phase(task, number, acts)
+            self.submit_phase(task, number, script)
             if not self.views.read(bool, "Rounds", "isDue", task):
                 self.rpc("evm_increaseTime", PHASE_S + 1)
             self.rounds("advance", task)
         return number
 
-    def submit_phase(self, task: int, number: int, acts: Acts) -> None:
+    def submit_phase(self, task: int, number: int, script: RoundScript) -> None:
         """Relay, in one batch, all that nodes say in the round's phase."""
         view = self.view(task, number)
         match view.phase:
             case Phase.TRAINING:
-                sealed = [each.proposal(view.parent_digest) for each in self.openings(task, number, acts)]
+                sealed = [each.proposal(view.parent_digest) for each in self.openings(task, number, script)]
                 calls = [self.signed("propose", each) for each in sealed]
             case Phase.OPENING:
-                openings = self.openings(task, number, acts)
+                openings = self.openings(task, number, script)
                 calls = [
-                    calldata("Rounds", "open", each) for each in openings if each.node not in acts.unopened
+                    calldata("Rounds", "open", each) for each in openings if each.node not in script.unopened
                 ]
             case Phase.COMMITTING:
-                calls = [self.signed("commit", each.commit()) for each in self.reveals(task, number, acts)]
+                calls = [self.signed("commit", each.commit()) for each in self.reveals(task, number, script)]
             case Phase.REVEALING:
-                reveals = self.reveals(task, number, acts)
-                calls = [calldata("Rounds", "reveal", r) for r in reveals if r.node not in acts.hiding_voters]
+                reveals = self.reveals(task, number, script)
+                calls = [
+                    calldata("Rounds", "reveal", r) for r in reveals if r.node not in script.hiding_voters
+                ]
             case _:
-                calls = [self.signed("attest", each) for each in self._attestations(task, number, acts)]
+                calls = [self.signed("attest", each) for each in self._attestations(task, number, script)]
         self.rounds("relay", calls)
 
     def signed(self, function: str, message: Proposal | Commit | Attestation) -> bytes:
         """The call that brings a message with its node's signature."""
-        signature = message.sign(self.deployment.rounds_domain, self.key_of[message.node])
+        signature = message.sign(self.deployment.rounds_domain, self.signing_keys[message.node])
         return calldata("Rounds", function, message, signature)
 
-    def openings(self, task: int, number: int, acts: Acts) -> list[Opening]:
+    def openings(self, task: int, number: int, script: RoundScript) -> list[Opening]:
         """What every proposer that takes part will open; the files are stored."""
         view = self.view(task, number)
         return [
@@ -317,19 +323,19 @@ class Stage:
                 context=view.context,
                 adapter_digest=self.store(
                     f"no adapter of {node}".encode()
-                    if node in acts.broken
+                    if node in script.broken
                     else adapter_file(int(node, 16), number)
                 ),
                 report_digest=self.store(f"report of {node} for {task}/{number}".encode()),
             )
             for node in view.proposers
-            if node not in acts.silent_proposers
+            if node not in script.silent_proposers
         ]
 
-    def reveals(self, task: int, number: int, acts: Acts) -> list[Reveal]:
+    def reveals(self, task: int, number: int, script: RoundScript) -> list[Reveal]:
         """What every voter that takes part will reveal."""
         view = self.view(task, number)
-        bad = dict.fromkeys(acts.broken, BROKEN_SCORE) | dict.fromkeys(acts.harmful, -5_000_000)
+        bad = dict.fromkeys(script.broken, BROKEN_SCORE) | dict.fromkeys(script.harmful, -5_000_000)
         return [
             Reveal(
                 node=voter,
@@ -343,10 +349,10 @@ class Stage:
                 salt="0x" + keccak(text=f"salt of {voter} in {task}/{number}").hex(),
             )
             for voter in view.voters
-            if voter not in acts.silent_voters
+            if voter not in script.silent_voters
         ]
 
-    def _attestations(self, task: int, number: int, acts: Acts) -> list[Attestation]:
+    def _attestations(self, task: int, number: int, script: RoundScript) -> list[Attestation]:
         view = self.view(task, number)
         aggregate = self.store(self.aggregate_of_accepted(task, number))
         return [
@@ -355,11 +361,11 @@ class Stage:
                 task=task,
                 round=number,
                 context=view.context,
-                aggregate_digest=acts.attested.get(voter, aggregate),
-                score_micronats=-50_000 if voter in acts.objecting else 50_000,
+                aggregate_digest=script.attested.get(voter, aggregate),
+                score_micronats=-50_000 if voter in script.objecting else 50_000,
             )
             for voter in view.voters
-            if voter not in acts.silent_attesters
+            if voter not in script.silent_attesters
         ]
 
     def aggregate_of_accepted(
@@ -399,13 +405,13 @@ class Stage:
 
     def _next(self, contract: abi.ContractName, node: str) -> dict[str, Any]:
         nonce = self.views.read(int, contract, "nonces", node)
-        return {"node": node, "nonce": nonce, "expiry_unix_s": LATER_UNIX_S}
+        return {"node": node, "nonce": nonce, "expiry_unix_s": NO_EXPIRY_UNIX_S}
 
     def _call(self, address: str, data: bytes) -> bytes:
         return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, "latest")[2:])
 
     def _deploy(self, members: list[str], collateral: int | None) -> Deployment:
-        self.rpc("anvil_setBalance", GIVER, hex(10**21))
+        self.rpc("anvil_setBalance", FUNDER, hex(10**21))
         first_block = self.block() + 1
         council = self._create(abi.load("Council"), members, 2)
         registry = self._create(abi.load("Registry"), council, RELAYER)
@@ -420,8 +426,8 @@ class Stage:
         if collateral is not None:
             token = self._create(abi.load("TestToken"), RELAYER)
             treasury = self._create(abi.load("Treasury"), rounds, token, collateral)
-            self.transact(RELAYER, token, calldata("TestToken", "transfer", GIVER, 10**6 * TOKEN))
-            for account in (RELAYER, GIVER):
+            self.transact(RELAYER, token, calldata("TestToken", "transfer", FUNDER, 10**6 * TOKEN))
+            for account in (RELAYER, FUNDER):
                 self.transact(account, token, calldata("TestToken", "approve", treasury, 10**6 * TOKEN))
         return Deployment(
             chain_id=int(self.rpc("eth_chainId"), 16),

@@ -26,7 +26,7 @@ _DEPLOYER = "0x" + "70" * 20
 _YES_CODE = bytes.fromhex("7f1626ba7e" + "00" * 28 + "60005260206000f3")
 
 
-class Refused(Exception):
+class RevertError(Exception):
     """A call was refused; the message is the name of the contract's error."""
 
 
@@ -82,7 +82,7 @@ class EvmChain:
         except RuntimeError as error:
             output = re.search(r"output: (0x[0-9a-f]{8})", str(error))
             names = {selector: name for name, selector in error_selectors().items()}
-            raise Refused(names.get(output and output[1], str(error))) from error
+            raise RevertError(names.get(output and output[1], str(error))) from error
         finally:
             self._evm.reset_transient_storage()
 

@@ -9,7 +9,7 @@ import re
 _MESSAGE = "(Proposed|Opened|Committed|Revealed|Attested)"
 _GROUP = "(ConsentGiven|PayeeChanged|OwnerChanged)"
 _HIDDEN = "( dropped|.task)"
-_NOTICED = {
+_EXPECTED_FINDINGS = {
     r"CouncilChanged\..*": "the founding council",
     "CouncilChanged dropped": "the event that founds the council",
     "CouncilChanged doubled|HelperNamed dropped": "the event that names the first helper",
@@ -61,9 +61,9 @@ HARMLESS = {"HelperNamed.helper", "ActionExecuted.signers longer", "ActionExecut
 """The first helper follows from nothing, and has been replaced. Enough signatures stay enough."""
 
 
-def is_named(lie: str, fact: str) -> bool:
+def is_expected_finding(lie: str, fact: str) -> bool:
     """Whether ``fact`` is what the verifier has to say to that lie."""
-    for pattern, expected in _NOTICED.items():
+    for pattern, expected in _EXPECTED_FINDINGS.items():
         if re.fullmatch(pattern, lie):
             return re.fullmatch(expected, fact) is not None
     return fact.endswith(lie.removesuffix(" longer").removesuffix(" shorter"))

@@ -23,14 +23,14 @@ from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.signatures import derive_address
 from contracts.protocol.terms import MAX_IDLE_S
 from tests.chain.anvil import Anvil
-from tests.chain.driver import APPEAL_S, GIVER, PHASE_S, TOKEN, Acts, Stage
+from tests.chain.driver import APPEAL_S, FUNDER, PHASE_S, TOKEN, ChainDriver, RoundScript
 
 
 @dataclass(frozen=True)
-class Story:
+class ChainHistory:
     """What was played: two tasks, and the first one's rounds by what happened in them."""
 
-    stage: Stage
+    driver: ChainDriver
     task: int
     """With money."""
     other_task: int
@@ -48,113 +48,117 @@ class Story:
     """Final, and the task was cancelled while it was open."""
 
 
-def tell(anvil: Anvil, artifacts: Path) -> Story:
+def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
     """Play the story."""
-    stage = Stage(anvil, artifacts, (1, 2, 3, 4, 5, 5, 6), collateral=100 * TOKEN)
-    task = stage.create_task(rounds=7, gate=stage.deployment.treasury)
-    other_task = stage.create_task(rounds=1)
-    stage.send("Treasury", "fund", task, 9_000 * TOKEN)
-    stage.send("Treasury", "fund", task, 1_000 * TOKEN, sender=GIVER)
-    *paying, late = stage.nodes
-    everybody = frozenset(stage.nodes)
+    driver = ChainDriver(anvil, artifacts, (1, 2, 3, 4, 5, 5, 6), collateral=100 * TOKEN)
+    task = driver.create_task(rounds=7, gate=driver.deployment.treasury)
+    other_task = driver.create_task(rounds=1)
+    driver.send("Treasury", "fund", task, 9_000 * TOKEN)
+    driver.send("Treasury", "fund", task, 1_000 * TOKEN, sender=FUNDER)
+    *paying, late = driver.nodes
+    everybody = frozenset(driver.nodes)
     for node in paying:
-        stage.send("Treasury", "deposit", task, node)
+        driver.send("Treasury", "deposit", task, node)
 
-    final = stage.play(task, stage.open_round(task), Acts())
-    faulty = _faulty_round(stage, task)
+    final = driver.play(task, driver.open_round(task), RoundScript())
+    faulty = _faulty_round(driver, task)
     # The broken adapter's group is in debt at this request, and no longer at the draw.
-    stage.send("Treasury", "deposit", task, late)
-    refused = stage.request_round(task)
-    stage.execute_action(VoidRound(task=task, round=faulty))
-    stage.rounds("advance", task)
-    stage.play(task, refused, Acts(harmful=everybody))
-    _book(stage, task)
-    fined = next(each.node for each in stage.view(task, faulty).results if each.fault is Fault.BROKEN)
-    stage.execute_action(Waive(task=task, round=faulty, node=fined))
+    driver.send("Treasury", "deposit", task, late)
+    refused = driver.request_round(task)
+    driver.execute_action(VoidRound(task=task, round=faulty))
+    driver.rounds("advance", task)
+    driver.play(task, refused, RoundScript(harmful=everybody))
+    _book(driver, task)
+    fined = next(each.node for each in driver.view(task, faulty).results if each.fault is Fault.BROKEN)
+    driver.execute_action(Waive(task=task, round=faulty, node=fined))
 
     # Nodes and members come and go.
-    revoking, dismissed, rotating = stage.nodes[:3]
-    stage.revoke(task, revoking)
-    stage.send("Treasury", "withdraw", task, revoking)
-    stage.execute_action(Dismiss(node=dismissed))
-    stage.rotate(rotating)
-    _replace_member(stage)
-    aborted = stage.play(task, stage.open_round(task), Acts(silent_voters=everybody))
-    stage.execute_action(Admit(node=dismissed, signer=derive_address(stage.key_of[dismissed]), group=2))
+    revoking, dismissed, rotating = driver.nodes[:3]
+    driver.revoke(task, revoking)
+    driver.send("Treasury", "withdraw", task, revoking)
+    driver.execute_action(Dismiss(node=dismissed))
+    driver.rotate(rotating)
+    _replace_member(driver)
+    aborted = driver.play(task, driver.open_round(task), RoundScript(silent_voters=everybody))
+    driver.execute_action(
+        Admit(node=dismissed, signer=derive_address(driver.signing_keys[dismissed]), group=2)
+    )
 
-    paused = stage.play(task, stage.open_round(task), Acts(), until=Phase.REVEALING)
-    assert dismissed not in stage.view(task, paused).seats, "it has to wait out the notice"
-    stage.submit_phase(task, paused, Acts(hiding_voters=frozenset({rotating})))
-    stage.execute_action(Pause(task=task))
-    stage.execute_action(Unpause(task=task))
-    _lose_a_seed(stage, other_task)
-    stage.execute_action(Unpause(task=other_task))
-    _abort_four_times(stage, other_task)
+    paused = driver.play(task, driver.open_round(task), RoundScript(), until=Phase.REVEALING)
+    assert dismissed not in driver.view(task, paused).seats, "it has to wait out the notice"
+    driver.submit_phase(task, paused, RoundScript(hiding_voters=frozenset({rotating})))
+    driver.execute_action(Pause(task=task))
+    driver.execute_action(Unpause(task=task))
+    _lose_a_seed(driver, other_task)
+    driver.execute_action(Unpause(task=other_task))
+    _abort_four_times(driver, other_task)
 
-    last = stage.play(task, stage.open_round(task), Acts(), until=Phase.COMMITTING)
-    assert dismissed in stage.view(task, last).seats
-    stage.execute_action(Cancel(task=task))
-    stage.play(task, last, Acts())
-    _book(stage, task)
-    stage.execute_action(Unpause(task=other_task))
-    stage.submit_phase(other_task, stage.open_round(other_task), Acts())
-    stage.execute_action(NameHelper(helper=GIVER))
-    stage.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
-    stage.send("Tasks", "expire", other_task)
-    stage.send_as_owner("changeOwner", OwnerChange, 5, owner=stage.nodes[5])
-    stage.send_as_owner("changePayee", PayeeChange, 5, payee=GIVER)
-    stage.send("Treasury", "claim", task, 5)
-    stage.send("Treasury", "refund", task, GIVER)
-    return Story(stage, task, other_task, final, faulty, refused, aborted, paused, last)
+    last = driver.play(task, driver.open_round(task), RoundScript(), until=Phase.COMMITTING)
+    assert dismissed in driver.view(task, last).seats
+    driver.execute_action(Cancel(task=task))
+    driver.play(task, last, RoundScript())
+    _book(driver, task)
+    driver.execute_action(Unpause(task=other_task))
+    driver.submit_phase(other_task, driver.open_round(other_task), RoundScript())
+    driver.execute_action(NameHelper(helper=FUNDER))
+    driver.rpc("evm_increaseTime", MAX_IDLE_S + APPEAL_S)
+    driver.send("Tasks", "expire", other_task)
+    driver.send_as_owner("changeOwner", OwnerChange, 5, owner=driver.nodes[5])
+    driver.send_as_owner("changePayee", PayeeChange, 5, payee=FUNDER)
+    driver.send("Treasury", "claim", task, 5)
+    driver.send("Treasury", "refund", task, FUNDER)
+    return ChainHistory(driver, task, other_task, final, faulty, refused, aborted, paused, last)
 
 
-def _faulty_round(stage: Stage, task: int) -> int:
-    number = stage.open_round(task)
-    unopened, broken, hiding, dissenting, _ = stage.view(task, number).proposers
-    acts = Acts(
+def _faulty_round(driver: ChainDriver, task: int) -> int:
+    number = driver.open_round(task)
+    unopened, broken, hiding, dissenting, _ = driver.view(task, number).proposers
+    script = RoundScript(
         unopened=frozenset({unopened}),
         broken=frozenset({broken}),
         hiding_voters=frozenset({hiding}),
         attested={dissenting: sha256_digest(b"another aggregate")},
     )
-    standings = {each.standing for each in stage.view(task, stage.play(task, number, acts)).proposals}
+    standings = {each.standing for each in driver.view(task, driver.play(task, number, script)).proposals}
     assert standings == {Standing.ACCEPTED, Standing.BROKEN}
-    assert stage.views.read(int, "Rounds", "pointsOf", task, stage.views.node(broken).group) < 0
+    assert driver.views.read(int, "Rounds", "pointsOf", task, driver.views.node(broken).group) < 0
     return number
 
 
-def _book(stage: Stage, task: int) -> None:
+def _book(driver: ChainDriver, task: int) -> None:
     for _ in range(
-        stage.views.read(int, "Treasury", "roundsBooked", task), stage.views.task(task).rounds_closed
+        driver.views.read(int, "Treasury", "roundsBooked", task), driver.views.task(task).rounds_closed
     ):
-        stage.send("Treasury", "book", task)
+        driver.send("Treasury", "book", task)
 
 
-def _replace_member(stage: Stage) -> None:
+def _replace_member(driver: ChainDriver) -> None:
     key = keccak(text="a later member")
-    stage.execute_action(SetMember(member=derive_address(key), is_member=True, threshold=3))
-    leaving = next(iter(stage.council))
-    stage.council[derive_address(key)] = key
-    stage.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
-    del stage.council[leaving]
+    driver.execute_action(SetMember(member=derive_address(key), is_member=True, threshold=3))
+    leaving = next(iter(driver.council))
+    driver.council[derive_address(key)] = key
+    driver.execute_action(SetMember(member=leaving, is_member=False, threshold=2))
+    del driver.council[leaving]
 
 
-def _lose_a_seed(stage: Stage, task: int) -> None:
-    stage.request_round(task)
-    stage.rpc("anvil_mine", hex(257))
-    stage.rounds("advance", task)
-    assert stage.views.task(task).is_paused
+def _lose_a_seed(driver: ChainDriver, task: int) -> None:
+    driver.request_round(task)
+    driver.rpc("anvil_mine", hex(257))
+    driver.rounds("advance", task)
+    assert driver.views.task(task).is_paused
 
 
-def _abort_four_times(stage: Stage, task: int) -> None:
+def _abort_four_times(driver: ChainDriver, task: int) -> None:
     """Nobody proposes, after a late draw; one proposes; nobody opens; too few attest."""
-    everybody = frozenset(stage.nodes)
-    late = stage.request_round(task)
-    stage.rpc("evm_increaseTime", PHASE_S + 1)
-    stage.rpc("evm_mine")
-    stage.rounds("advance", task)
-    stage.play(task, late, Acts(silent_proposers=everybody))
-    number = stage.open_round(task)
-    stage.play(task, number, Acts(silent_proposers=frozenset(stage.view(task, number).proposers[1:])))
-    for acts in (Acts(unopened=everybody), Acts(silent_attesters=everybody)):
-        stage.play(task, stage.open_round(task), acts)
+    everybody = frozenset(driver.nodes)
+    late = driver.request_round(task)
+    driver.rpc("evm_increaseTime", PHASE_S + 1)
+    driver.rpc("evm_mine")
+    driver.rounds("advance", task)
+    driver.play(task, late, RoundScript(silent_proposers=everybody))
+    number = driver.open_round(task)
+    driver.play(
+        task, number, RoundScript(silent_proposers=frozenset(driver.view(task, number).proposers[1:]))
+    )
+    for script in (RoundScript(unopened=everybody), RoundScript(silent_attesters=everybody)):
+        driver.play(task, driver.open_round(task), script)

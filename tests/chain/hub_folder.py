@@ -57,12 +57,12 @@ class HubFolder:
 
     def run(self, *arguments: object) -> Any:
         """The data of a command that succeeds."""
-        code, answer = self.invoke(*arguments)
-        assert code == 0, answer
-        return answer["data"]
+        code, response = self.invoke(*arguments)
+        assert code == 0, response
+        return response["data"]
 
     def run_failing(self, code: int, *arguments: object) -> str:
         """The sentence of a command that ends with this code."""
-        found, answer = self.invoke(*arguments)
-        assert found == code, answer
-        return str(answer["error"]["message"])
+        found, response = self.invoke(*arguments)
+        assert found == code, response
+        return str(response["error"]["message"])

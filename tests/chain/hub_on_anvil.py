@@ -62,8 +62,8 @@ class Hub:
 
     def submit(self, file: GovernanceActionFile, role: str = "auditor") -> str:
         """Hand in an order; its status, or the code of the refusal."""
-        answer = self.request("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
-        return str(answer.json()["status" if answer.is_success else "code"])
+        response = self.request("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
+        return str(response.json()["status" if response.is_success else "code"])
 
     def get_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
         """An order as the hub has it."""

@@ -11,7 +11,7 @@ from collegium.verify.facts import TaskFacts, concerns
 from contracts.protocol.events import Event
 
 
-def others(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
     """By name: the value with each of its parts changed in turn, and each list longer and shorter."""
     if isinstance(value, bool):
         yield name, not value
@@ -23,13 +23,13 @@ def others(name: str, value: Any) -> Iterator[tuple[str, Any]]:
         yield name, "0x" + format(int(value, 16) ^ 0x100, f"0{len(value) - 2}x")
     elif isinstance(value, tuple):
         if value:
-            first = others(f"{name}[0]" if is_dataclass(value[0]) else name, value[0])
+            first = mutations(f"{name}[0]" if is_dataclass(value[0]) else name, value[0])
             yield from ((label, (other, *value[1:])) for label, other in first)
             yield f"{name} longer", (*value, value[-1])
             yield f"{name} shorter", value[:-1]
     else:
         for field, part in vars(value).items():
-            for label, other in others(f"{name}.{field}", part):
+            for label, other in mutations(f"{name}.{field}", part):
                 change = {field: other}
                 yield (
                     label,
@@ -39,7 +39,7 @@ def others(name: str, value: Any) -> Iterator[tuple[str, Any]]:
                 )
 
 
-def place_of(facts: TaskFacts, kind: type[Event]) -> int:
+def find_event(facts: TaskFacts, kind: type[Event]) -> int:
     """Where the task's first event of a kind is."""
     events = (logged.event for logged in facts.events)
     return next(
@@ -53,25 +53,27 @@ def with_events(facts: TaskFacts, place: int, *events: Event) -> TaskFacts:
     return replace(facts, events=(*facts.events[:place], *new, *facts.events[place + 1 :]))
 
 
-def about_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, TaskFacts]]:
+def mutate_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, TaskFacts]]:
     """The first event of a kind: changed in each field, left out, and twice."""
-    place = place_of(facts, kind)
+    place = find_event(facts, kind)
     event, name = facts.events[place].event, kind.__name__
-    yield from ((label, with_events(facts, place, other)) for label, other in others(name, event))
+    yield from ((label, with_events(facts, place, other)) for label, other in mutations(name, event))
     yield f"{name} dropped", with_events(facts, place)
     yield f"{name} doubled", with_events(facts, place, event, event)
 
 
-def about_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFacts]]:
+def mutate_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFacts]]:
     """The task, these rounds, and one answer of every other view, changed in each field."""
-    yield from ((label, replace(facts, view=other)) for label, other in others("Lens.taskOf", facts.view))
+    yield from ((label, replace(facts, view=other)) for label, other in mutations("Lens.taskOf", facts.view))
     for number in numbers:
-        for label, other in others("Lens.roundOf", facts.rounds[number]):
+        for label, other in mutations("Lens.roundOf", facts.rounds[number]):
             yield label, replace(facts, rounds={**facts.rounds, number: other})
     for call in {call.function: call for call in facts.view_results}.values():
         # Burnt fines stay in the treasury, so a little less is no lie.
         changed = (
-            [(str(call), 1)] if call.function == "balanceOf" else others(str(call), facts.view_results[call])
+            [(str(call), 1)]
+            if call.function == "balanceOf"
+            else mutations(str(call), facts.view_results[call])
         )
         yield from (
             (label, replace(facts, view_results={**facts.view_results, call: other}))

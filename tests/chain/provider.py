@@ -24,45 +24,45 @@ Alter = Callable[[Json, Any], Any]
 """(request, honest result) → result."""
 
 
-class AnswerWithError(Exception):
+class InjectedRpcError(Exception):
     """Raised by an alteration: the provider answers with a JSON-RPC error of that message."""
 
 
 @dataclass(frozen=True)
-class Habits:
+class Quirks:
     """What a provider always does."""
 
     max_log_blocks: float = math.inf
-    max_in_a_batch: float = math.inf
-    refuses_batches_by: Literal["one error", "the first", "each", "status"] = "one error"
+    max_batch_size: float = math.inf
+    batch_rejection: Literal["one error", "the first", "each", "status"] = "one error"
     lacks: tuple[str, ...] = ()
     """Methods."""
-    knows_pending: bool = True
+    supports_pending: bool = True
     block_hash_filter: Literal["known", "refused", "ignored"] = "known"
-    logs_need_an_address: bool = False
+    logs_require_address: bool = False
     long_extra_data: bool = False
     system_log: Literal["none", "last", "first", "first, not counted"] = "none"
     """Where a log is that the block's bloom filter lacks."""
-    requests_a_second: float = math.inf
+    requests_per_second: float = math.inf
     retry_after: str | None = "1"
     reverts_as: Literal["geth", "besu", "nethermind", "hardhat", "without data"] = "geth"
     base_fee: Literal["usual", "zero", "none"] = "usual"
-    wants_key: bool = False
+    requires_key: bool = False
     """``KEY`` must be in the path, and every error repeats it."""
     clock_ahead_s: float = 0.0
 
 
-AWKWARD = Habits(
+MANY_QUIRKS = Quirks(
     max_log_blocks=10,
-    max_in_a_batch=3,
+    max_batch_size=3,
     lacks=("eth_maxPriorityFeePerGas",),
-    knows_pending=False,
+    supports_pending=False,
     block_hash_filter="refused",
     long_extra_data=True,
     system_log="first, not counted",
-    requests_a_second=200,
+    requests_per_second=200,
     reverts_as="nethermind",
-    wants_key=True,
+    requires_key=True,
 )
 """Many at once."""
 
@@ -72,7 +72,7 @@ class Fault(StrEnum):
 
     SILENCE = "no answer until the client gives up"
     LOST_REQUEST = "connection closed before the chain heard it"
-    LOST_ANSWER = "connection closed after the chain did it"
+    LOST_RESPONSE = "connection closed after the chain did it"
     UNAVAILABLE = "HTTP 503"
     TOO_MANY = "HTTP 429"
     ERROR = "JSON-RPC error"
@@ -98,7 +98,7 @@ class Provider:
     """Where it listens, and what it has counted: by method, what was asked and what it has let fail."""
 
     target: str
-    habits: Habits
+    quirks: Quirks
     fault: Fault | None
     alter: Alter | None
     rewrite: Callable[[Json], Json] | None = None
@@ -120,41 +120,41 @@ class Provider:
         """None: the connection is closed."""
         is_batch = isinstance(request, list)
         requests: list[Json] = request if is_batch else [request]
-        habits = self.habits
+        quirks = self.quirks
         self.exchanges += 1
-        if habits.wants_key and KEY not in path:
+        if quirks.requires_key and KEY not in path:
             return _Reply(self._error({}, -32000, f"invalid project id in {path}"), 401)
-        if is_batch and len(requests) > habits.max_in_a_batch:
-            return self._refusal_of_batch(requests)
+        if is_batch and len(requests) > quirks.max_batch_size:
+            return self._reject_batch(requests)
         if self._is_over_quota(len(requests)):
-            return _Reply(self._error({}, -32005, "request count exceeded"), 429, habits.retry_after)
+            return _Reply(self._error({}, -32005, "request count exceeded"), 429, quirks.retry_after)
         self.requests_by_method.update(each["method"] for each in requests)
 
-        def answered(answer: Callable[[Json], Json]) -> _Reply:
-            return _Reply([*map(answer, requests)] if is_batch else answer(request))
+        def respond_with(response: Callable[[Json], Json]) -> _Reply:
+            return _Reply([*map(response, requests)] if is_batch else response(request))
 
         match self.fault if self._fails(requests) else None:
             case None:
-                return answered(self._answer)
+                return respond_with(self._respond)
             case Fault.SILENCE:
                 self.released.wait()
-            case Fault.LOST_ANSWER:
-                answered(self._answer)
+            case Fault.LOST_RESPONSE:
+                respond_with(self._respond)
             case Fault.UNAVAILABLE:
                 return _Reply(b"", 503)
             case Fault.TOO_MANY:
                 return _Reply(b"", 429)
             case Fault.ERROR:
-                return answered(lambda each: self._error(each, -32603, "internal error"))
+                return respond_with(lambda each: self._error(each, -32603, "internal error"))
             case Fault.NULL:
-                return answered(lambda each: {"id": each["id"], "result": None})
+                return respond_with(lambda each: {"id": each["id"], "result": None})
             case Fault.NO_LOGS:
-                return answered(lambda each: {"id": each["id"], "result": []})
+                return respond_with(lambda each: {"id": each["id"], "result": []})
             case Fault.GARBAGE:
                 return _Reply(b"<html><body>Bad gateway</body></html>")
             case Fault.TRUNCATED:
-                whole = json.dumps(answered(self._answer).body).encode()
-                return _Reply(whole[: len(whole) // 2], length=len(whole))
+                complete = json.dumps(respond_with(self._respond).body).encode()
+                return _Reply(complete[: len(complete) // 2], length=len(complete))
             case Fault.FOREIGN:
                 return _Reply({"status": "ok"})
         return None
@@ -163,10 +163,10 @@ class Provider:
         method = requests[0]["method"]
         if self.fault is None or (self.fault is Fault.NO_LOGS and method != "eth_getLogs"):
             return False
-        asked = json.dumps([[each["method"], each["params"]] for each in requests]), self._head()
+        key = json.dumps([[each["method"], each["params"]] for each in requests]), self._head()
         with self._lock:
-            is_new = asked not in self._seen
-            self._seen.add(asked)
+            is_new = key not in self._seen
+            self._seen.add(key)
             self.failed.update([method] * is_new)
         return is_new
 
@@ -175,12 +175,12 @@ class Provider:
             began_s, used = self._second
             if time.monotonic() >= began_s + 1:
                 began_s, used = time.monotonic(), 0
-            is_over = used + count > self.habits.requests_a_second
+            is_over = used + count > self.quirks.requests_per_second
             self._second = began_s, used if is_over else used + count
         return is_over
 
-    def _refusal_of_batch(self, requests: list[Json]) -> _Reply:
-        match self.habits.refuses_batches_by:
+    def _reject_batch(self, requests: list[Json]) -> _Reply:
+        match self.quirks.batch_rejection:
             case "one error":
                 return _Reply(self._error({}, -32600, "invalid request"))
             case "the first":
@@ -190,56 +190,58 @@ class Provider:
             case "status":
                 return _Reply(b"<html>Payload Too Large</html>", 413)
 
-    def _answer(self, request: Json) -> Json:
+    def _respond(self, request: Json) -> Json:
         try:
-            answer = self._forward(self._as_taken(self.rewrite(request) if self.rewrite else request))
-            if "result" not in answer:
-                return answer | {"error": self._as_worded(answer["error"])}
-            result = self._as_given(request["method"], answer["result"])
-            return answer | {"result": self.alter(request, result) if self.alter else result}
-        except AnswerWithError as error:
+            response = self._forward(
+                self._apply_request_quirks(self.rewrite(request) if self.rewrite else request)
+            )
+            if "result" not in response:
+                return response | {"error": self._format_revert(response["error"])}
+            result = self._apply_result_quirks(request["method"], response["result"])
+            return response | {"result": self.alter(request, result) if self.alter else result}
+        except InjectedRpcError as error:
             return self._error(request, -32000, str(error))
 
-    def _as_taken(self, request: Json) -> Json:
-        habits, method, parameters = self.habits, request["method"], request["params"]
-        if method in habits.lacks:
-            raise AnswerWithError("Method not found")
-        if "pending" in parameters and not habits.knows_pending:
-            raise AnswerWithError("unknown block")
-        if method == "eth_sendRawTransaction" and habits.base_fee == "none" and parameters[0][:4] == "0x02":
-            raise AnswerWithError("transaction type not supported")
+    def _apply_request_quirks(self, request: Json) -> Json:
+        quirks, method, parameters = self.quirks, request["method"], request["params"]
+        if method in quirks.lacks:
+            raise InjectedRpcError("Method not found")
+        if "pending" in parameters and not quirks.supports_pending:
+            raise InjectedRpcError("unknown block")
+        if method == "eth_sendRawTransaction" and quirks.base_fee == "none" and parameters[0][:4] == "0x02":
+            raise InjectedRpcError("transaction type not supported")
         if method != "eth_getLogs":
             return request
         (wanted,) = parameters
-        if habits.logs_need_an_address and "address" not in wanted:
-            raise AnswerWithError("Please specify an address in your request")
+        if quirks.logs_require_address and "address" not in wanted:
+            raise InjectedRpcError("Please specify an address in your request")
         if "blockHash" not in wanted:
-            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= habits.max_log_blocks:
-                raise AnswerWithError(f"the range exceeds the limit of {habits.max_log_blocks}")
-        elif habits.block_hash_filter == "refused":
-            raise AnswerWithError("invalid filter")
-        elif habits.block_hash_filter == "ignored":
+            if int(wanted["toBlock"], 16) - int(wanted["fromBlock"], 16) >= quirks.max_log_blocks:
+                raise InjectedRpcError(f"the range exceeds the limit of {quirks.max_log_blocks}")
+        elif quirks.block_hash_filter == "refused":
+            raise InjectedRpcError("invalid filter")
+        elif quirks.block_hash_filter == "ignored":
             return request | {"params": [{}]}
         return request
 
-    def _as_given(self, method: str, result: Any) -> Any:
-        habits = self.habits
+    def _apply_result_quirks(self, method: str, result: Any) -> Any:
+        quirks = self.quirks
         if method == "eth_getBlockByNumber" and result:
-            if habits.long_extra_data:
+            if quirks.long_extra_data:
                 result["extraData"] = "0x" + "ab" * 97
-            if habits.base_fee == "zero":
+            if quirks.base_fee == "zero":
                 result["baseFeePerGas"] = "0x0"
-            elif habits.base_fee == "none":
+            elif quirks.base_fee == "none":
                 del result["baseFeePerGas"]
-        if method == "eth_maxPriorityFeePerGas" and habits.base_fee == "zero":
+        if method == "eth_maxPriorityFeePerGas" and quirks.base_fee == "zero":
             return "0x0"
-        if method != "eth_getLogs" or not result or habits.system_log == "none":
+        if method != "eth_getLogs" or not result or quirks.system_log == "none":
             return result
-        if habits.system_log == "last":
+        if quirks.system_log == "last":
             return [*result, _moved(result[-1]) | _SYSTEM_LOG]
-        return [result[0] | _SYSTEM_LOG, *(map(_moved, result) if habits.system_log == "first" else result)]
+        return [result[0] | _SYSTEM_LOG, *(map(_moved, result) if quirks.system_log == "first" else result)]
 
-    def _as_worded(self, error: Json) -> Json:
+    def _format_revert(self, error: Json) -> Json:
         if error["code"] != 3:
             return error
         data = error.get("data", "0x")
@@ -249,10 +251,10 @@ class Provider:
             "nethermind": {"code": -32015, "message": "VM execution error", "data": f"Reverted {data}"},
             "hardhat": {"code": -32603, "message": "Error: VM Exception", "data": {"data": data}},
             "without data": {"code": -32000, "message": "execution reverted"},
-        }[self.habits.reverts_as]
+        }[self.quirks.reverts_as]
 
     def _error(self, request: Json, code: int, message: str) -> Json:
-        message += f" (project {KEY})" * self.habits.wants_key
+        message += f" (project {KEY})" * self.quirks.requires_key
         return {"jsonrpc": "2.0", "id": request.get("id"), "error": {"code": code, "message": message}}
 
     def _head(self) -> str:
@@ -269,14 +271,14 @@ def _moved(log: Json) -> Json:
 @contextmanager
 def running_provider(
     target: str,
-    habits: Habits | None = None,
+    quirks: Quirks | None = None,
     *,
     fault: Fault | None = None,
     alter: Alter | None = None,
     tls: ssl.SSLContext | None = None,
 ) -> Iterator[Provider]:
     """A provider in front of the node at ``target``."""
-    provider = Provider(target, habits or Habits(), fault, alter)
+    provider = Provider(target, quirks or Quirks(), fault, alter)
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -297,7 +299,7 @@ def running_provider(
                 return
             body = reply.body if isinstance(reply.body, bytes) else json.dumps(reply.body).encode()
             self.send_response_only(reply.status)
-            self.send_header("Date", formatdate(time.time() + provider.habits.clock_ahead_s, usegmt=True))
+            self.send_header("Date", formatdate(time.time() + provider.quirks.clock_ahead_s, usegmt=True))
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(reply.length or len(body)))
             if reply.retry_after:
@@ -308,7 +310,7 @@ def running_provider(
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     if tls is not None:
         server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-    path = f"/v3/{KEY}" * provider.habits.wants_key
+    path = f"/v3/{KEY}" * provider.quirks.requires_key
     provider.url = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}{path}"
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()

@@ -17,7 +17,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, ProposalTally, Result, Standing, sort_addresses
 from contracts.protocol.signatures import recover_signer
 from contracts.protocol.terms import MAX_IDLE_S, InvalidTermsError, Terms
-from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, MINTED, YES_WALLET, EvmChain, Refused
+from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, MINTED, YES_WALLET, EvmChain, RevertError
 
 RoundMessage = messages.Proposal | messages.Opening | messages.Commit | messages.Reveal | messages.Attestation
 GroupMessage = messages.GroupConsent | messages.PayeeChange | messages.OwnerChange
@@ -26,7 +26,7 @@ NodeMessage = messages.Approval | messages.Revocation | messages.Rotation | Grou
 
 def require(condition: object, error: str) -> None:
     if not condition:
-        raise Refused(error)
+        raise RevertError(error)
 
 
 def require_signed(account: str, digest: bytes, signature: str) -> None:
@@ -34,7 +34,7 @@ def require_signed(account: str, digest: bytes, signature: str) -> None:
     try:
         require(account == YES_WALLET or recover_signer(digest, signature) == account, "WrongSignature")
     except InvalidMessageError as error:
-        raise Refused("WrongSignature") from error
+        raise RevertError("WrongSignature") from error
 
 
 @dataclass
@@ -64,7 +64,7 @@ class Round:
     def is_open(self) -> bool:
         return Phase.NONE < self.phase < Phase.FINAL
 
-    def asked_and_answered(self) -> tuple[Collection[str], Collection[str]]:
+    def expected_and_received(self) -> tuple[Collection[str], Collection[str]]:
         return {
             Phase.TRAINING: (self.proposers, self.seals),
             Phase.OPENING: (self.seals, self.opened),
@@ -316,7 +316,7 @@ class Reference:
         try:
             Terms.parse(dict(terms)).require_creatable(min_phase_s=MIN_PHASE_S, now_unix_s=self.now)
         except InvalidTermsError as error:
-            raise Refused("InvalidTerms") from error
+            raise RevertError("InvalidTerms") from error
         number = len(self.tasks) + 1
         self.tasks[number] = Task(number, terms, self.now, terms.initial_adapter_digest)
         self.events.append(events.TaskCreated(number, terms.spec_digest, terms, self.now))
@@ -419,8 +419,8 @@ class Reference:
         self.events.append(events.RoundRequested(*task.place, *head, seats))
 
     def is_due(self, state: Round) -> bool:
-        asked, answered = state.asked_and_answered()
-        is_complete = len(asked) == len(answered) and self._chain.block > state.seed_block
+        expected, received = state.expected_and_received()
+        is_complete = len(expected) == len(received) and self._chain.block > state.seed_block
         return state.is_open and (is_complete or self.now > state.deadline_unix_s)
 
     def advance(self, number: int) -> None:
@@ -589,9 +589,9 @@ class Reference:
         return state
 
     def _require_turn(self, state: Round, message: RoundMessage, signature: str) -> None:
-        asked, answered = state.asked_and_answered()
-        require(message.node in asked, "NotDrawn")
-        require(message.node not in answered, "AlreadySent")
+        expected, received = state.expected_and_received()
+        require(message.node in expected, "NotDrawn")
+        require(message.node not in received, "AlreadySent")
         require_signed(self.nodes[message.node].signer, message.digest(self._at.rounds_domain), signature)
 
     def _announce(self, event: type[events.Event], message: RoundMessage, *values: object) -> None:

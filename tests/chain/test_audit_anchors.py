@@ -161,13 +161,13 @@ def test_rows_without_end_cost_four_epochs_of_the_usual_time(log: Log) -> None:
 
 
 def test_what_strangers_alone_cause_is_anchored_once_a_day(log: Log) -> None:
-    stranger = ENTRY.model_copy(update={"principal": ANONYMOUS, "role": NO_ROLE})
-    log.write(1, stranger)
+    outsider = ENTRY.model_copy(update={"principal": ANONYMOUS, "role": NO_ROLE})
+    log.write(1, outsider)
     log.clock.unix_s += 24 * 3600 - 1
     assert log.anchor() is None
     log.clock.unix_s += 1
     assert log.anchor() is not None
-    log.write(1, stranger)
+    log.write(1, outsider)
     log.write(1)
     assert log.anchor() is not None, "somebody else's row takes them with it"
 
@@ -197,16 +197,16 @@ def test_the_contract_replaces_no_epoch(anchored: Log) -> None:
 
 def test_what_anybody_else_anchors_does_not_count(anchored: Log) -> None:
     world = anchored.world
-    stranger = world.payer
-    stranger.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
+    outsider = world.payer
+    outsider.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
     assert anchored.verify()[0] == 0
-    code, said = anchored.verify("--from-database", "--anchored-by", stranger.sender)
-    assert (code, "rewritten" in said) == (1, True)
+    code, output = anchored.verify("--from-database", "--anchored-by", outsider.sender)
+    assert (code, "rewritten" in output) == (1, True)
 
 
 def test_a_log_as_it_was_written_is_fine(anchored: Log) -> None:
-    code, said = anchored.verify()
-    assert (code, re.findall(r"\d+", said)) == (0, ["12", "10", "2"])
+    code, output = anchored.verify()
+    assert (code, re.findall(r"\d+", output)) == (0, ["12", "10", "2"])
 
 
 def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
@@ -221,8 +221,8 @@ def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
         return read_epochs(*arguments)
 
     monkeypatch.setattr(commands, "_read_epochs", after_one_more)
-    code, said = anchored.verify()
-    assert (code, re.findall(r"\d+", said)) == (0, ["17", "17", "3"])
+    code, output = anchored.verify()
+    assert (code, re.findall(r"\d+", output)) == (0, ["17", "17", "3"])
 
 
 @pytest.mark.parametrize(
@@ -253,12 +253,12 @@ def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
     ],
 )
 def test_whatever_is_done_to_the_table_is_found_and_named(
-    anchored: Log, statements: list[str], words: str
+    anchored: Log, statements: list[str], fragment: str
 ) -> None:
     anchored.tamper(*statements)
-    code, said = anchored.verify()
+    code, output = anchored.verify()
     assert code == 1
-    assert words in said
+    assert fragment in output
 
 
 def test_a_log_written_anew_from_row_two_is_found_by_the_chain_alone(anchored: Log) -> None:
@@ -270,10 +270,10 @@ def test_a_log_written_anew_from_row_two_is_found_by_the_chain_alone(anchored: L
         ).exit_code
         == 0
     )
-    code, said = anchored.verify()
+    code, output = anchored.verify()
     assert code == 1
-    assert "rows 1 to 5 are not what" in said
-    assert "rows 6 to 10 are not what" in said
+    assert "rows 1 to 5 are not what" in output
+    assert "rows 6 to 10 are not what" in output
 
 
 def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Path) -> None:
@@ -286,7 +286,7 @@ def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Pa
     assert json.loads(done.stdout)["data"]["rows"] == 12
     assert anchored.verify(str(out))[0] == 0
     lines = out.read_text().splitlines()
-    for changed, words in (
+    for changed, fragment in (
         ([*lines[:3], *lines[4:]], "row 4 is missing"),
         ([*lines[:3], lines[4], lines[3], *lines[5:]], "row 4 appears after row 5"),
         ([*lines[:4], lines[3], *lines[4:]], "there are 2 rows 4"),
@@ -295,9 +295,9 @@ def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Pa
         (lines[:9], "row 10 is missing"),
     ):
         out.write_text("\n".join(changed) + "\n")
-        code, said = anchored.verify(str(out))
+        code, output = anchored.verify(str(out))
         assert code == 1
-        assert words in said
+        assert fragment in output
 
 
 def test_what_cannot_be_checked_is_no_verdict(anchored: Log, tmp_path: Path) -> None:
@@ -308,10 +308,10 @@ def test_what_cannot_be_checked_is_no_verdict(anchored: Log, tmp_path: Path) -> 
         (["--from-database", "--deployment", str(tmp_path / "none.json")], "No such file"),
         ([], "--from-database"),
     )
-    for arguments, words in cases:
-        code, said = anchored.verify(*arguments) if arguments else _verify_nothing()
-        assert code == 2, said
-        assert words in said
+    for arguments, fragment in cases:
+        code, output = anchored.verify(*arguments) if arguments else _verify_nothing()
+        assert code == 2, output
+        assert fragment in output
 
 
 def _verify_nothing() -> tuple[int, str]:
@@ -341,5 +341,5 @@ def test_a_database_from_before_an_anchor_is_noticed(anchored: Log) -> None:
         refused = unit[OutboxRepository].by_id(intent.id)
     assert refused is not None
     assert (refused.status, refused.error) == (IntentStatus.REFUSED, "RowsOutOfOrder")
-    code, said = anchored.verify()
-    assert (code, "rows 6 to 10 are not what" in said) == (1, True)
+    code, output = anchored.verify()
+    assert (code, "rows 6 to 10 are not what" in output) == (1, True)

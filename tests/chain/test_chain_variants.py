@@ -26,10 +26,10 @@ from deploy.hub import doctor
 from orchestrator.chain.deploy import deploy
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.arbitrum import OFFSET_BLOCKS, arbitrum_proxy
-from tests.chain.driver import FOUNDERS, GIVER, PHASE_S, RELAYER, Acts, Stage
-from tests.chain.history import Story
+from tests.chain.driver import FOUNDERS, FUNDER, PHASE_S, RELAYER, ChainDriver, RoundScript
+from tests.chain.history import ChainHistory
 from tests.chain.hub_folder import COUNCIL, HubFolder
-from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.test_verify import PINNED
 from tests.chain.test_verify_endpoint import OTHER_HASH, code_changed, flip, log_changed
 from tests.chain.world import MEMBERS, World
@@ -48,8 +48,8 @@ def doctor_checks(hub: HubFolder) -> dict[str, dict[str, str]]:
     return {each["name"]: each for each in hub.invoke("hub", "doctor")[1]["data"]["checks"]}
 
 
-def verify(stage: Stage, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
-    return verify_task(urls, FolderSource(stage.artifacts), deployment or stage.deployment, task, PINNED)
+def verify(driver: ChainDriver, task: int, *urls: str, deployment: Deployment | None = None) -> Verdict:
+    return verify_task(urls, FolderSource(driver.artifacts), deployment or driver.deployment, task, PINNED)
 
 
 def forge_seed(values: list[Any]) -> None:
@@ -80,7 +80,7 @@ def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Pa
 
 def test_cancun_is_enough_and_a_refused_probe_is_not_called_an_old_evm(tmp_path: Path) -> None:
     def refuse(request: dict[str, Any], result: Any) -> Any:
-        raise AnswerWithError("missing field: to")
+        raise InjectedRpcError("missing field: to")
 
     with running_anvil(tmp_path / "anvil.log", "--hardfork", "cancun") as anvil:
         require_evm_version(Rpc(anvil.rpc_url))
@@ -117,7 +117,7 @@ def run_step(name: str, anvil: Anvil, folder: Path, key: str = OPERATOR_KEY, **v
 
 
 @pytest.fixture(scope="module")
-def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainDriver]:
     """A consortium that ``hub init`` founded with the beacon. Round 1 is final, round 2 got no seed."""
     folder = tmp_path_factory.mktemp("beacon")
     with running_anvil(folder / "anvil.log") as anvil:
@@ -129,23 +129,25 @@ def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
         hub.run(
             "hub", "init", *hub.options(), *council, f"--helper={RELAYER}", f"--randomness={beacon.lower()}"
         )
-        stage = Stage(anvil, folder / "artifacts", deployment=hub.settings.deployment())
-        assert stage.deployment.randomness == beacon
-        task = stage.create_task(rounds=2)
-        seed_block = stage.view(task, stage.request_round(task)).seed_block
+        driver = ChainDriver(anvil, folder / "artifacts", deployment=hub.settings.deployment())
+        assert driver.deployment.randomness == beacon
+        task = driver.create_task(rounds=2)
+        seed_block = driver.view(task, driver.request_round(task)).seed_block
         # Longer than a block hash would last.
         anvil.mine(300)
-        assert not stage.views.read(bool, "Rounds", "isDue", task)
+        assert not driver.views.read(bool, "Rounds", "isDue", task)
         run_step("publish a seed", anvil, folder, BEACON=beacon, SEED_BLOCK=str(seed_block))
-        stage.rounds("advance", task)
-        stage.play(task, 1, Acts())
-        stage.request_round(task)
+        driver.rounds("advance", task)
+        driver.play(task, 1, RoundScript())
+        driver.request_round(task)
         anvil.pass_time(PHASE_S + 1)
-        stage.rounds("advance", task)
-        yield stage
+        driver.rounds("advance", task)
+        yield driver
 
 
-def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source(with_beacon: Stage) -> None:
+def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source(
+    with_beacon: ChainDriver,
+) -> None:
     verdict = verify(with_beacon, 1, with_beacon.anvil.rpc_url)
     assert verdict.ok, verdict.wrong
     assert [each.phase for each in verdict.rounds] == [Phase.FINAL, Phase.ABORTED]
@@ -153,7 +155,7 @@ def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source
     assert with_beacon.deployment.randomness in note
 
 
-def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon: Stage) -> None:
+def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon: ChainDriver) -> None:
     deployment, rpc_url = with_beacon.deployment, with_beacon.anvil.rpc_url
     for alter, fact in (
         (code_changed(deployment.randomness, flip(20)), "the code hash of the source of randomness"),
@@ -169,12 +171,12 @@ def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon:
     assert (wrong.fact, wrong.suspect) == ("the code of BlockhashRandomness", Suspect.DEPLOYMENT)
 
 
-def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beacon: Stage) -> None:
+def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beacon: ChainDriver) -> None:
     selector = "0x" + calldata("BlockhashRandomness", "seedOf", 0)[:4].hex()
 
     def revert(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_call" and request["params"][0]["data"].startswith(selector):
-            raise AnswerWithError("execution reverted")
+            raise InjectedRpcError("execution reverted")
         return result
 
     with tampering_proxy(with_beacon.anvil.rpc_url, revert) as url:
@@ -183,7 +185,7 @@ def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beaco
 
 
 def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
-    with_beacon: Stage, tmp_path: Path
+    with_beacon: ChainDriver, tmp_path: Path
 ) -> None:
     anvil, beacon = with_beacon.anvil, with_beacon.deployment.randomness
     published, unpublished = (with_beacon.view(1, number).seed_block for number in (1, 2))
@@ -199,10 +201,10 @@ def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
 )
 def test_what_is_no_source_of_randomness_costs_no_gas(anvil: Anvil, code: str) -> None:
     with anvil.rolled_back():
-        anvil.rpc("anvil_setCode", GIVER, code)
+        anvil.rpc("anvil_setCode", FUNDER, code)
         before = anvil.rpc("eth_blockNumber")
         with pytest.raises(ContractRevertError, match="IRandomness"):
-            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=GIVER)
+            deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], randomness=FUNDER)
         assert anvil.rpc("eth_blockNumber") == before
 
 
@@ -215,71 +217,71 @@ def shifted(deployment: Deployment, offset_blocks: int = OFFSET_BLOCKS) -> Deplo
 
 @pytest.mark.parametrize("offset_blocks", [OFFSET_BLOCKS, 0], ids=["numbers and hashes", "hashes only"])
 def test_an_arbitrum_like_chain_is_not_wrong_and_the_verdict_says_so(
-    story: Story, offset_blocks: int
+    history: ChainHistory, offset_blocks: int
 ) -> None:
-    stage = story.stage
-    with arbitrum_proxy(stage.anvil.rpc_url, offset_blocks) as url:
+    driver = history.driver
+    with arbitrum_proxy(driver.anvil.rpc_url, offset_blocks) as url:
         # The other task has a round whose seed was lost.
-        for task in (story.task, story.other_task):
-            honest = verify(stage, task, stage.anvil.rpc_url)
-            verdict = verify(stage, task, url, deployment=shifted(stage.deployment, offset_blocks))
+        for task in (history.task, history.other_task):
+            honest = verify(driver, task, driver.anvil.rpc_url)
+            verdict = verify(driver, task, url, deployment=shifted(driver.deployment, offset_blocks))
             assert (verdict.wrong, verdict.rounds) == (None, honest.rounds)
             assert "Arbitrum" in verdict.notes[0]
             assert not any("Arbitrum" in note for note in honest.notes)
 
 
-def test_a_custom_source_verifies_on_an_arbitrum_like_chain(with_beacon: Stage) -> None:
+def test_a_custom_source_verifies_on_an_arbitrum_like_chain(with_beacon: ChainDriver) -> None:
     with arbitrum_proxy(with_beacon.anvil.rpc_url) as url:
         verdict = verify(with_beacon, 1, url, deployment=shifted(with_beacon.deployment))
     assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
 
 
-def test_a_forged_seed_is_wrong_whatever_chain_the_endpoint_claims_to_be(story: Story) -> None:
-    stage = story.stage
-    with tampering_proxy(stage.anvil.rpc_url, log_changed("Drawn", "Rounds", forge_seed)) as liar:
-        wrong = verify(stage, story.task, liar).wrong
+def test_a_forged_seed_is_wrong_whatever_chain_the_endpoint_claims_to_be(history: ChainHistory) -> None:
+    driver = history.driver
+    with tampering_proxy(driver.anvil.rpc_url, log_changed("Drawn", "Rounds", forge_seed)) as liar:
+        wrong = verify(driver, history.task, liar).wrong
         assert wrong is not None
-        assert (wrong.round, wrong.fact) == (story.final, "the event Drawn.seed")
+        assert (wrong.round, wrong.fact) == (history.final, "the event Drawn.seed")
         with arbitrum_proxy(liar, 0) as disguised:
-            wrong = verify(stage, story.task, disguised).wrong
+            wrong = verify(driver, history.task, disguised).wrong
         assert wrong is not None
-        assert wrong.round == story.final
+        assert wrong.round == history.final
 
 
-def test_an_endpoint_cannot_claim_to_be_arbitrum_for_one_round_only(story: Story) -> None:
-    stage = story.stage
-    blocks = (hex(stage.view(story.task, story.final).seed_block), hex(stage.block() - 1))
+def test_an_endpoint_cannot_claim_to_be_arbitrum_for_one_round_only(history: ChainHistory) -> None:
+    driver = history.driver
+    blocks = (hex(driver.view(history.task, history.final).seed_block), hex(driver.block() - 1))
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] in blocks
         return result | {"hash": OTHER_HASH} if is_changed else result
 
-    with tampering_proxy(stage.anvil.rpc_url, alter) as url:
-        wrong = verify(stage, story.task, url).wrong
+    with tampering_proxy(driver.anvil.rpc_url, alter) as url:
+        wrong = verify(driver, history.task, url).wrong
     assert wrong is not None
-    assert (wrong.round, wrong.fact) == (story.final, "the event Drawn.seed")
+    assert (wrong.round, wrong.fact) == (history.final, "the event Drawn.seed")
 
 
 def test_a_wrong_block_hash_of_the_only_draw_is_wrong_on_an_ordinary_chain(
     anvil: Anvil, tmp_path: Path
 ) -> None:
-    stage = Stage(anvil, tmp_path)
-    task = stage.create_task(rounds=1)
-    seed_block = hex(stage.view(task, stage.play(task, stage.open_round(task), Acts())).seed_block)
+    driver = ChainDriver(anvil, tmp_path)
+    task = driver.create_task(rounds=1)
+    seed_block = hex(driver.view(task, driver.play(task, driver.open_round(task), RoundScript())).seed_block)
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         is_changed = request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block
         return result | {"hash": OTHER_HASH} if is_changed else result
 
     with tampering_proxy(anvil.rpc_url, alter) as url:
-        wrong = verify(stage, task, url).wrong
+        wrong = verify(driver, task, url).wrong
     assert wrong is not None
     assert wrong.fact == "the event Drawn.seed"
 
 
-def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(story: Story) -> None:
-    with arbitrum_proxy(story.stage.anvil.rpc_url, 0) as url:
-        wrong = verify(story.stage, story.task, url, story.stage.anvil.rpc_url).wrong
+def test_a_second_endpoint_exposes_a_false_claim_to_be_arbitrum(history: ChainHistory) -> None:
+    with arbitrum_proxy(history.driver.anvil.rpc_url, 0) as url:
+        wrong = verify(history.driver, history.task, url, history.driver.anvil.rpc_url).wrong
     assert wrong is not None
     assert wrong.suspect is Suspect.ENDPOINT
 

@@ -52,7 +52,7 @@ def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
 
 
 @pytest.fixture(autouse=True)
-def _desk(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _workspace(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     for name, key in zip(("a", "b", "c", "payer"), (*COUNCIL_KEYS, PAYER_KEY), strict=True):
         write_key(tmp_path / name, key)
@@ -63,54 +63,54 @@ def _desk(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
         yield
 
 
-def typed(line: str, answer: str = "") -> Result:
-    return CliRunner().invoke(app, [*line.split(), "--json"], input=answer, catch_exceptions=False)
+def invoke(line: str, stdin: str = "") -> Result:
+    return CliRunner().invoke(app, [*line.split(), "--json"], input=stdin, catch_exceptions=False)
 
 
-def done(line: str, answer: str = "") -> Any:
-    result = typed(line, answer)
+def run(line: str, stdin: str = "") -> Any:
+    result = invoke(line, stdin)
     assert result.exit_code == 0, result.output
     return json.loads(result.stdout)["data"]
 
 
-def fails(line: str, exit_code: int, words: str, answer: str = "") -> None:
-    result = typed(line, answer)
+def assert_fails(line: str, exit_code: int, fragment: str, stdin: str = "") -> None:
+    result = invoke(line, stdin)
     assert result.exit_code == exit_code, result.output
-    assert words in json.loads(result.stdout)["error"]["message"]
+    assert fragment in json.loads(result.stdout)["error"]["message"]
 
 
 def test_a_key_is_private_and_never_overwritten() -> None:
-    made = typed("council key --out new/key")
+    created = invoke("council key --out new/key")
     key = Path("new/key").read_text().strip()
-    assert (key in made.output, Path("new/key").stat().st_mode & 0o777) == (False, 0o600)
-    assert done("council key --out new/key") == {"address": derive_address(key)}
+    assert (key in created.output, Path("new/key").stat().st_mode & 0o777) == (False, 0o600)
+    assert run("council key --out new/key") == {"address": derive_address(key)}
 
 
 def test_the_council_needs_no_hub(world: World) -> None:
-    done(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
-    done("council sign action --key-file a", "yes\n")
-    fails("council send action --key-file payer", 2, "signatures of 2")
+    run(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
+    run("council sign action --key-file a", "yes\n")
+    assert_fails("council send action --key-file payer", 2, "signatures of 2")
     shown = CliRunner().invoke(app, ["council", "show", "action", "--typed-data"])
     by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
-    done(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
-    done("council send action --key-file payer")
+    run(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
+    run("council send action --key-file payer")
     assert world.views.node(NODE).group == 9
-    fails("council send action --key-file payer", 3, "ActionAlreadyExecuted")
+    assert_fails("council send action --key-file payer", 3, "ActionAlreadyExecuted")
 
 
 def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> None:
     file = world.signed(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
     forged = file.with_signature(MEMBERS[2], file.signatures[MEMBERS[0]]).to_json()
     Path("action").write_bytes(forged)
-    for answer in ("", "\n", "no\n"):
-        result = typed("council sign action --key-file b", answer)
+    for stdin in ("", "\n", "no\n"):
+        result = invoke("council sign action --key-file b", stdin)
         assert (result.exit_code, Path("action").read_bytes()) == (3, forged)
     assert f"Make {NODE} a member of the council; from then on 1 of" in result.stderr
     assert (
         f"Signed by the key of {MEMBERS[0]}.\nNOT verified: the signature of {MEMBERS[2]}." in result.stderr
     )
     other_gate = CreateTask(terms=DEFAULT_TERMS.model_copy(update={"gate": NODE}))
-    for change, words in (
+    for change, fragment in (
         ({"chain_id": 1}, "chain"),
         ({"council": NODE}, "council"),
         ({"target": NODE}, "target"),
@@ -119,20 +119,20 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
         ({"words": "Pause task 1."}, "invalid governance action file"),
     ):
         Path("action").write_text(json.dumps({"action": file.action.model_dump() | change}))
-        fails("council sign action --key-file b --yes", 2, words)
+        assert_fails("council sign action --key-file b --yes", 2, fragment)
 
 
 def test_a_wrong_draft_says_what_there_is(world: World) -> None:
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
-    done("council draft create_task terms=terms --out action")
+    run("council draft create_task terms=terms --out action")
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"min_phase_s": 2_000}).to_json())
-    for given, words in (
+    for given, fragment in (
         ("create_task terms=terms", "at least 2000 seconds"),
         ("stop task=1", "pause, unpause"),
         ("void_round task=1", "takes task, round"),
         (f"dismiss node=0x{MEMBERS[0][2:].swapcase()}", "checksum"),
     ):
-        fails(f"council draft {given} --out action", 2, words)
+        assert_fails(f"council draft {given} --out action", 2, fragment)
 
 
 def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -146,30 +146,30 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")
         monkeypatch.setattr("orchestrator.cli.waiting.sleep", lambda _: hub.step())
-        assert set(done("council members")["members"]) == set(MEMBERS)
-        digest = done(create)["action"]
+        assert set(run("council members")["members"]) == set(MEMBERS)
+        digest = run(create)["action"]
         with hub.database.read() as unit:
             assert is_referenced(unit, DEFAULT_TERMS.initial_adapter_digest), (
                 "it is kept while the order waits"
             )
-        assert [each["action"] for each in done("council list --status waiting")["items"]] == [digest]
-        fails(f"{create} --term round=7", 2, "terms.round")
-        done(f"council fetch {digest} --out a.json")
-        done("council sign a.json --key-file a --yes")
-        fails("council submit a.json --wait --timeout-s 0", 4, digest)
-        fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
-        approved = done(f"council approve {digest} --key-file c --wait", "yes\n")
-        assert approved["task"] == done(create)["task"] == 1
+        assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
+        assert_fails(f"{create} --term round=7", 2, "terms.round")
+        run(f"council fetch {digest} --out a.json")
+        run("council sign a.json --key-file a --yes")
+        assert_fails("council submit a.json --wait --timeout-s 0", 4, digest)
+        assert_fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
+        approved = run(f"council approve {digest} --key-file c --wait", "yes\n")
+        assert approved["task"] == run(create)["task"] == 1
         assert ": active, 0 of 7 rounds" in CliRunner().invoke(app, ["task", "list"]).stdout
-        assert done("models list")["items"] == []
-        fails("task unpause --task 1 --token-file admin", 3, "not paused")
-        cancel = GovernanceActionResponse.model_validate(done("task cancel --task 1 --token-file admin"))
+        assert run("models list")["items"] == []
+        assert_fails("task unpause --task 1 --token-file admin", 3, "not paused")
+        cancel = GovernanceActionResponse.model_validate(run("task cancel --task 1 --token-file admin"))
         assert cancel.file.action.call == Cancel(task=1)
-        done(f"council discard {cancel.action} --token-file admin")
-        assert len(done("council list")["items"]) == 1
+        run(f"council discard {cancel.action} --token-file admin")
+        assert len(run("council list")["items"]) == 1
         monkeypatch.setattr(Client, "action", lambda *_: cancel.model_copy(update={"action": digest}))
-        fails(f"council fetch {digest} --out swapped", 1, cancel.action)
-        fails(f"council approve {digest} --key-file a --yes", 1, cancel.action)
+        assert_fails(f"council fetch {digest} --out swapped", 1, cancel.action)
+        assert_fails(f"council approve {digest} --key-file a --yes", 1, cancel.action)
         assert not Path("swapped").exists()
 
 
@@ -178,30 +178,30 @@ def test_money_goes_in_and_out_without_a_hub(world: World) -> None:
         return world.views.read(int, "Treasury", view, *arguments)
 
     def settled() -> list[str]:
-        items = done("treasury settle --task 1 --key-file payer")["items"]
+        items = run("treasury settle --task 1 --key-file payer")["items"]
         return [each["kind"] for each in items if each["refused"] is None]
 
     task, silent = world.create_task(), next(iter(world.nodes))
-    fails(f"treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance")
-    done(f"treasury fund --task 1 --amount {POOL} --key-file payer")
+    assert_fails(f"treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance")
+    run(f"treasury fund --task 1 --amount {POOL} --key-file payer")
     assert read("fundedOf", task) == POOL
     world.play_round(task, Script(silent_voters=frozenset({silent})))
     assert settled() == ["book"]
     for missing in (COLLATERAL // 100, 0):
-        paid = done(f"treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
+        paid = run(f"treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
         assert paid == {silent: str(missing)}
     world.execute_action(Cancel(task=task))
     world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
     assert set(settled()) == {"claim", "refund", "withdraw"}
     assert (read("totalOwed"), settled()) == (0, [])
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"treasury": None}).to_json())
-    fails("treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
+    assert_fails("treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
 
 
 def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> None:
     task, silent = world.create_task(rounds=1), next(iter(world.nodes))
     world.play_round(task, Script(silent_voters=frozenset({silent})))
-    done("treasury settle --task 1 --key-file payer")
+    run("treasury settle --task 1 --key-file payer")
     hub.step()
     for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
         file = world.signed(call)
@@ -219,7 +219,7 @@ def test_the_document_can_be_pasted(world: World) -> None:
     for name, there in (("a", "member.key"), ("b", "other-member.key"), ("payer", "payer.key")):
         Path(name).rename(there)
     for line in re.findall(r"^collegium (.*)", page.partition("## Act without the hub")[2], re.MULTILINE):
-        done(line.replace("$NODE", next(iter(world.nodes))), "yes\n")
+        run(line.replace("$NODE", next(iter(world.nodes))), "yes\n")
     assert (world.views.task(task).is_paused, world.views.read(int, "Treasury", "fundedOf", task)) == (
         True,
         POOL,

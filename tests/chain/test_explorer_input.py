@@ -11,15 +11,15 @@ from eth_abi.abi import decode
 from collegium.chain import explorer
 from collegium.chain.client import Rpc
 from contracts.protocol.signatures import derive_address
-from tests.chain.driver import FOUNDERS, GIVER
-from tests.chain.history import Story
+from tests.chain.driver import FOUNDERS, FUNDER
+from tests.chain.history import ChainHistory
 
 
 @pytest.fixture(scope="module")
-def written(story: Story, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def written(history: ChainHistory, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("explorer")
-    (folder / "deployment.json").write_bytes(story.stage.deployment.to_json())
-    explorer.main(folder / "deployment.json", story.stage.anvil.rpc_url, folder / "out")
+    (folder / "deployment.json").write_bytes(history.driver.deployment.to_json())
+    explorer.main(folder / "deployment.json", history.driver.anvil.rpc_url, folder / "out")
     return folder / "out"
 
 
@@ -37,7 +37,7 @@ def written(story: Story, tmp_path_factory: pytest.TempPathFactory) -> Path:
         "Treasury",
     ],
 )
-def test_the_input_rebuilds_the_creation_transaction(story: Story, written: Path, name: str) -> None:
+def test_the_input_rebuilds_the_creation_transaction(history: ChainHistory, written: Path, name: str) -> None:
     entry = json.loads((written / "contracts.json").read_text())[name]
     compiled = subprocess.run(
         ["node", explorer.PROJECT / "solc.mjs", "--standard-json"],
@@ -50,13 +50,13 @@ def test_the_input_rebuilds_the_creation_transaction(story: Story, written: Path
     assert "contracts" in output, output["errors"]
     source, _, contract = entry["contract"].partition(":")
     rebuilt = output["contracts"][source][contract]["evm"]["bytecode"]["object"]
-    creation = story.stage.rpc("ots_getContractCreator", entry["address"])["hash"]
-    sent = story.stage.rpc("eth_getTransactionByHash", creation)["input"]
+    creation = history.driver.rpc("ots_getContractCreator", entry["address"])["hash"]
+    sent = history.driver.rpc("eth_getTransactionByHash", creation)["input"]
     assert sent == "0x" + rebuilt + entry["constructor_arguments"]
 
 
-def test_it_lists_every_contract_with_the_founding_arguments(story: Story, written: Path) -> None:
-    index, deployment = json.loads((written / "contracts.json").read_text()), story.stage.deployment
+def test_it_lists_every_contract_with_the_founding_arguments(history: ChainHistory, written: Path) -> None:
+    index, deployment = json.loads((written / "contracts.json").read_text()), history.driver.deployment
     assert {name: entry["address"] for name, entry in index.items()} == deployment.committed_contracts
     assert index["Rounds"]["libraries"] == {"Settlement": deployment.settlement}
     solc = json.loads((explorer.PROJECT / "package.json").read_text())["dependencies"]["solc"]
@@ -66,9 +66,9 @@ def test_it_lists_every_contract_with_the_founding_arguments(story: Story, writt
     assert set(members) == {derive_address(key).lower() for key in FOUNDERS}
 
 
-def test_a_wrong_deployment_file_is_refused(story: Story, tmp_path: Path) -> None:
-    deployment, rpc_url = story.stage.deployment, story.stage.anvil.rpc_url
-    for address in (GIVER, deployment.lens):
+def test_a_wrong_deployment_file_is_refused(history: ChainHistory, tmp_path: Path) -> None:
+    deployment, rpc_url = history.driver.deployment, history.driver.anvil.rpc_url
+    for address in (FUNDER, deployment.lens):
         with pytest.raises(explorer.ExplorerInputError, match=address):
             explorer.write_explorer_input(
                 Rpc(rpc_url), deployment.model_copy(update={"anchors": address}), tmp_path

@@ -11,12 +11,12 @@ EVM = REPOSITORY / "contracts" / "evm"
 
 
 @pytest.mark.parametrize(("source", "is_formatted"), [("contract A {}\n", True), ("contract  A{ }", False)])
-def test_what_forge_refuses_fails(tmp_path: Path, source: str, is_well: bool) -> None:
+def test_what_forge_refuses_fails(tmp_path: Path, source: str, is_formatted: bool) -> None:
     file = tmp_path / "A.sol"
     file.write_text(source)
     command = ["node", "script/forge.mjs", "fmt", "--check", str(file)]
-    ended = subprocess.run(command, cwd=EVM, capture_output=True, timeout=60, check=False)
-    assert (ended.returncode == 0) is is_well
+    result = subprocess.run(command, cwd=EVM, capture_output=True, timeout=60, check=False)
+    assert (result.returncode == 0) is is_formatted
 
 
 def test_what_forge_does_not_know_fails() -> None:

@@ -23,7 +23,7 @@ from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_double_rig import NO_LIMITS
 
 ALLOWANCE = 100_000
-MAX_OF_ONE = 60_000
+MAX_ROTATION_GAS = 60_000
 """What a rotation may take."""
 
 
@@ -69,6 +69,6 @@ def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance
         else:
             block = world.web3.eth.get_block("latest")
             spent.append(block["gasUsed"])
-    assert ALLOWANCE <= sum(spent) <= ALLOWANCE + MAX_OF_ONE
+    assert ALLOWANCE <= sum(spent) <= ALLOWANCE + MAX_ROTATION_GAS
     rotate(other, str(Account.create().address))
     database.close()

@@ -31,7 +31,7 @@ NODE = "0x" + "11" * 20
 ADMIT = Admit(node=NODE, signer=NODE, group=9)
 REQUEST = {"node": NODE, "signer": NODE, "group": 9, "name": "aurora"}
 WALLET = "0x" + "77" * 20
-SAYS_YES, SAYS_NOTHING = "0x631626ba7e60e01b60005260206000f3", "0x00"
+ACCEPTING_WALLET, REJECTING_WALLET = "0x631626ba7e60e01b60005260206000f3", "0x00"
 """The code of a wallet (ERC-1271) whose owners have approved an order, and of one whose owners have not."""
 CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 A, B, C = COUNCIL_KEYS
@@ -51,9 +51,9 @@ def hub(world: World, tmp_path: Path) -> Iterator[Hub]:
 
 
 def drafted(hub: Hub, **changes: object) -> GovernanceActionFile:
-    answer = hub.request("POST", "/v1/nodes", REQUEST | changes)
-    assert answer.status_code == 202, answer.text
-    return GovernanceActionResponse.model_validate(answer.json()).file
+    response = hub.request("POST", "/v1/nodes", REQUEST | changes)
+    assert response.status_code == 202, response.text
+    return GovernanceActionResponse.model_validate(response.json()).file
 
 
 def waiting(hub: Hub) -> list[str]:
@@ -69,8 +69,8 @@ def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World
     hub.step()
     assert (waiting(hub), world.lane.next_nonce()) == ([file.action.digest], nonce)
     body = {"member": MEMBERS[2], "signature": file.signed(C).signatures[MEMBERS[2]]}
-    answer = hub.request("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
-    assert answer.json()["status"] == "sending"
+    response = hub.request("POST", f"/v1/governance-actions/{file.action.digest}/signatures", body, "auditor")
+    assert response.json()["status"] == "sending"
     assert set(hub.until(file, "executed").signed) == {MEMBERS[0], MEMBERS[2]}
     assert hub.request("GET", f"/v1/nodes/{NODE}").json()["name"] == "aurora"
     rows = hub.request("GET", "/v1/audit").json()["items"]
@@ -90,12 +90,12 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
     for wrong in (*twins, "0x", world.signed(ADMIT).signatures[MEMBERS[0]]):
         assert hub.submit(file.with_signature(MEMBERS[0], wrong)) == "bad_signature"
     for member in (MEMBERS[1], NODE):
-        answer = hub.request(
+        response = hub.request(
             "POST",
             f"/v1/governance-actions/{file.action.digest}/signatures",
             {"member": member, "signature": good},
         )
-        assert answer.json()["code"] == "bad_signature"
+        assert response.json()["code"] == "bad_signature"
     assert hub.get_action(file).file == file
 
 
@@ -161,8 +161,8 @@ def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> 
     file = world.signed(ADMIT, [A, B])
     assert hub.submit(file) == "sending"
     world.execute_action(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
-    answer = hub.until(file, "waiting")
-    assert (answer.signed, answer.error) == ((MEMBERS[1],), "NotMember")
+    response = hub.until(file, "waiting")
+    assert (response.signed, response.error) == ((MEMBERS[1],), "NotMember")
     never_sent = world.signed(Admit(node=WALLET, signer=WALLET, group=1), [A, C])
     assert hub.submit(never_sent) == "waiting"
     world.payer.execute(world.signed(SetMember(member=MEMBERS[1], is_member=True, threshold=1), [A, B, C]))
@@ -174,7 +174,7 @@ def signed_by_a_wallet(hub: Hub, world: World) -> GovernanceActionFile:
     world.execute_action(SetMember(member=WALLET, is_member=True, threshold=2))
     hub.step()
     file = world.signed(ADMIT, [A]).with_signature(WALLET, "0x")
-    for code, expected in ((SAYS_NOTHING, "bad_signature"), (SAYS_YES, "sending")):
+    for code, expected in ((REJECTING_WALLET, "bad_signature"), (ACCEPTING_WALLET, "sending")):
         world.anvil.rpc("anvil_setCode", WALLET, code)
         assert hub.submit(file) == expected
     return file
@@ -186,7 +186,7 @@ def test_a_member_may_be_a_wallet(hub: Hub, world: World) -> None:
 
 def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -> None:
     file = signed_by_a_wallet(hub, world)
-    world.anvil.rpc("anvil_setCode", WALLET, SAYS_NOTHING)
+    world.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
     assert hub.until(file, "refused").error == "WrongSignature"
     assert hub.submit(file.signed(B)) == "sending"
     assert set(hub.until(file, "executed").signed) == set(MEMBERS[:2])
@@ -197,10 +197,10 @@ def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, w
     nonce = world.lane.next_nonce()
     world.anvil.rpc("evm_setAutomine", False)
     for _ in range(8):
-        world.anvil.rpc("anvil_setCode", WALLET, SAYS_YES)
+        world.anvil.rpc("anvil_setCode", WALLET, ACCEPTING_WALLET)
         hub.submit(file, "admin")
         hub.worker.outbox.run_once()
-        world.anvil.rpc("anvil_setCode", WALLET, SAYS_NOTHING)
+        world.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
         world.anvil.mine()
     assert (hub.get_action(file).status, world.lane.next_nonce()) == ("refused", nonce + 3)
 

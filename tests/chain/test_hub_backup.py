@@ -49,7 +49,7 @@ def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
 
 
 @contextmanager
-def worker_of(hub: HubFolder) -> Iterator[Worker]:
+def running_worker(hub: HubFolder) -> Iterator[Worker]:
     """One that anchors every row at once."""
     worker = build_worker(hub.settings.model_copy(update={"flower_home": None, "mode": "development"}))
     worker.anchoring = replace(worker.anchoring, epoch_s=0, epoch_rows=1)
@@ -85,7 +85,7 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     hub = new_hub(tmp_path / "hub", anvil, f"--database-url={databases.empty(tmp_path / 'database')}")
     backup, keys = tmp_path / "backup", tmp_path / "keys"
     old_token = (hub.settings.token_folder / "admin").read_text().strip()
-    with worker_of(hub) as worker:
+    with running_worker(hub) as worker:
         anchor_all(hub, worker)
         # The backup has an epoch that is closed and not yet sent, and a row behind it.
         audit_local_operation(hub.settings, "before")
@@ -116,7 +116,7 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     lost = f"--accept-gap {saved + 1}-{anchored}"
     assert lost in hub.run_failing(3, *VERIFY)
     assert lost in hub.run_failing(3, *VERIFY, "--accept-gap", f"{saved + 2}-{anchored}")
-    with worker_of(hub) as worker:
+    with running_worker(hub) as worker:
         assert anchor_all(hub, worker) > anchored
     assert hub.run(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
     hub.run("projection", "check")
@@ -128,7 +128,7 @@ def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
     anvil.give_gas(world.lane.sender)
     world.execute_action(Admit(node=node, signer=node, group=1))
     hub.run("dashboard-link", "--user", "Ada", "--new-admin")
-    with worker_of(hub) as worker:
+    with running_worker(hub) as worker:
         worker.indexer.run_once()
         with worker.outbox.database.write() as unit:
             require_not_dismissed(unit, node)
@@ -155,10 +155,10 @@ def _die(*_: object) -> None:
 def test_what_is_damaged_is_named_and_an_upgrade_saves_first(anvil: Anvil, tmp_path: Path) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
     unit = hub.folder / "systemd" / "collegium-api.service"
-    made = unit.read_text()
+    original = unit.read_text()
     unit.write_text("of the version before")
     hub.run("hub", "upgrade")
-    assert unit.read_text() == made
+    assert unit.read_text() == original
     (before,) = (hub.folder / "backups").iterdir()
     hub.run("hub", "restore", before, "--replace")
     assert hub.run(*VERIFY)["gaps"] == []

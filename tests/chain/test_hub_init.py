@@ -32,30 +32,30 @@ def hub(anvil: Anvil, tmp_path: Path) -> HubFolder:
     return HubFolder(tmp_path / "Büro des Hubs", anvil)
 
 
-def files_of(hub: HubFolder) -> dict[Path, tuple[bytes, int]]:
+def read_files(hub: HubFolder) -> dict[Path, tuple[bytes, int]]:
     files = (file for file in hub.folder.rglob("*") if file.is_file())
     return {file: (file.read_bytes(), file.stat().st_mtime_ns) for file in files}
 
 
 def failures(hub: HubFolder) -> dict[str, str]:
-    code, answer = hub.invoke("hub", "doctor")
-    found = {each["name"]: each["detail"] for each in answer["data"]["checks"] if each["state"] == "failed"}
-    assert (code, answer["ok"]) == ((1, False) if found else (0, True))
+    code, response = hub.invoke("hub", "doctor")
+    found = {each["name"]: each["detail"] for each in response["data"]["checks"] if each["state"] == "failed"}
+    assert (code, response["ok"]) == ((1, False) if found else (0, True))
     return found
 
 
 def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) -> None:
     options = [*hub.options(), *COUNCIL]
-    said = hub.run_failing(1, *INIT, *options)
+    output = hub.run_failing(1, *INIT, *options)
     relayer = chain.read_relayer_address(hub.settings)
-    (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", said)
+    (amount,) = re.findall(rf"pay {relayer} at least (\S+) ", output)
     hub.anvil.rpc("anvil_setBalance", relayer, hex(int(float(amount) * 1.01e18)))
     assert len(hub.run(*INIT)["created"]) == 1
     assert hub.settings.deployment().min_phase_s == 600
-    before = files_of(hub)
+    before = read_files(hub)
     assert hub.run(*INIT, *options)["created"] == []
     assert "rpc_url" in hub.run_failing(2, *INIT, "--rpc-url=http://elsewhere")
-    assert files_of(hub) == before
+    assert read_files(hub) == before
     hub.anvil.give_gas(relayer)
     assert failures(hub) == {}
 
@@ -95,7 +95,7 @@ def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch:
 def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
     relayer, options = hub.give_relayer(), hub.options()
     one = (f"--member={MEMBERS[0]}", "--threshold=1")
-    for rest, words in (
+    for rest, fragment in (
         ((), "--deployment"),
         ((one[0], "--threshold=2"), "distinct"),
         ((*one, f"--member={MEMBERS[0].lower()}"), "distinct"),
@@ -106,10 +106,12 @@ def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
         ((*one, "--database-url=mysql://x"), "neither"),
         ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "PEM"),
     ):
-        code, answer = hub.invoke(*INIT, *options, *rest)
-        assert (code > 0, words in answer["error"]["message"], hub.config.exists()) == (True, True, False), (
-            answer
-        )
+        code, response = hub.invoke(*INIT, *options, *rest)
+        assert (code > 0, fragment in response["error"]["message"], hub.config.exists()) == (
+            True,
+            True,
+            False,
+        ), response
     assert "relayer" in hub.run_failing(2, *INIT, *options, *one, f"--member={relayer}")
     assert "no token" in hub.run_failing(3, *INIT, *one, f"--token={NO_CONTRACT}")
     assert hub.anvil.rpc("eth_getTransactionCount", relayer, "latest") == "0x0"
@@ -148,7 +150,7 @@ def test_the_doctor_finds_what_would_stop_the_hub(
         "ports": str(settings.port),
     }
     assert found.keys() == expected.keys()
-    assert [name for name, words in expected.items() if words not in found[name]] == []
+    assert [name for name, fragment in expected.items() if fragment not in found[name]] == []
 
     monkeypatch.setenv("COLLEGIUM_RPC_URL", "http://127.0.0.1:9/v3/0123456789abcdef")
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", "postgresql://hub:0123456789abcdef@127.0.0.1:9/hub")

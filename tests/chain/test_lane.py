@@ -124,14 +124,14 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Pat
     key.touch(mode=0o600)
     key.write_text("0x" + "12" * 32)
     foreign = world.deployment.model_copy(update={"chain_id": 1})
-    for url, deployment, words in (
+    for url, deployment, fragment in (
         ("http://127.0.0.1:1", world.deployment, "failed"),
         (world.anvil.rpc_url, foreign, "chain 31337"),
     ):
         lane = open_lane(url, deployment, key)
-        with pytest.raises(ChainError, match=words):
+        with pytest.raises(ChainError, match=fragment):
             lane.next_nonce()
-        with pytest.raises(ChainError, match=words):
+        with pytest.raises(ChainError, match=fragment):
             lane.broadcast(SignedTransaction(hash="0x" + "00" * 32, raw=b"\x02", nonce=0, fees=Fees(1, 1)))
 
 

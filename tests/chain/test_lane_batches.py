@@ -151,14 +151,14 @@ def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path)
 
 def test_messages_of_one_kind_cost_one_estimate(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     signed = signed_commits(world)
-    asked: list[str] = []
-    answer = Endpoint.send
+    methods: list[str] = []
+    send = Endpoint.send
 
     def noted(endpoint: Endpoint, requests: Sequence[Request], timeout_s: float) -> list[Any]:
-        asked.extend(method for method, _ in requests)
-        return answer(endpoint, requests, timeout_s)
+        methods.extend(method for method, _ in requests)
+        return send(endpoint, requests, timeout_s)
 
     monkeypatch.setattr(Endpoint, "send", noted)
     batch = world.lane.sign_batch([*signed, RelayCommit(signed[0].message, signed[1].signature)], 0)
     assert (batch.taken, batch.refused) == (tuple(range(len(signed))), {len(signed): "WrongSignature"})
-    assert (asked.count("eth_estimateGas"), asked.count("eth_call")) == (1, len(signed))
+    assert (methods.count("eth_estimateGas"), methods.count("eth_call")) == (1, len(signed))

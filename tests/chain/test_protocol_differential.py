@@ -19,7 +19,7 @@ from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing, sort_addresses
 from contracts.protocol.signatures import derive_address, sign
 from contracts.protocol.terms import DAY_S, Terms
-from tests.chain.differential import Twins
+from tests.chain.differential import DifferentialHarness
 from tests.chain.evm import FUNDERS, HELPER, MIN_PHASE_S, YES_WALLET
 from tests.chain.reference import Task
 from tests.support.paths import REPOSITORY
@@ -47,23 +47,23 @@ LEFT_TO_SOLIDITY = {
 """Errors that only the contracts' own tests come to."""
 
 
-class Players:
-    """Everybody in a consortium. ``sloppiness`` is how often each part of a call is wrong."""
+class Fuzzer:
+    """Everybody in a consortium. ``error_rate`` is how often each part of a call is wrong."""
 
     def __init__(self, seed: int, *, networks: int | None = None) -> None:
         self.random = Random(seed)
-        self.sloppiness = 0.0
+        self.error_rate = 0.0
         accounts = self.random.sample(list(KEYS), 4 + (networks or self.pick(2, 3, 3, 4, 5, 7, 11)))
-        self.people, self.nodes = [*accounts[:3], YES_WALLET], accounts[3:]
-        self.twins = Twins(self.people[1:], 2, self.pick(0, 7, 1_099, 1_099, 1 << 80))
-        self.chain, self.reference = self.twins.chain, self.twins.reference
+        self.members, self.nodes = [*accounts[:3], YES_WALLET], accounts[3:]
+        self.harness = DifferentialHarness(self.members[1:], 2, self.pick(0, 7, 1_099, 1_099, 1 << 80))
+        self.chain, self.reference = self.harness.chain, self.harness.reference
         self.at = self.chain.deployment
         self.secrets: dict[str, Any] = {}
         """Openings and reveals, by seal and commitment."""
         for group, node in enumerate(self.nodes[1:], 1):
-            is_sister = networks is None and group > 3 and self.chance(0.3)
+            shares_group = networks is None and group > 3 and self.chance(0.3)
             self.execute_action(
-                governance_actions.Admit(node=node, signer=self.any_key(), group=1 if is_sister else group)
+                governance_actions.Admit(node=node, signer=self.any_key(), group=1 if shares_group else group)
             )
 
     def pick(self, *values: Any) -> Any:
@@ -72,22 +72,22 @@ class Players:
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
 
-    def mostly(self, right: Any, *wrong: Any) -> Any:
-        return self.pick(*wrong) if self.chance(self.sloppiness) else right
+    def usually(self, right: Any, *wrong: Any) -> Any:
+        return self.pick(*wrong) if self.chance(self.error_rate) else right
 
     def any_digest(self) -> str:
         return format_digest(self.random.randbytes(32))
 
     def any_key(self) -> str:
-        return self.mostly(YES_WALLET if self.chance(0.2) else self.pick(*KEYS), ZERO_ADDRESS)
+        return self.usually(YES_WALLET if self.chance(0.2) else self.pick(*KEYS), ZERO_ADDRESS)
 
-    def signer_of(self, node: str) -> str:
+    def signer(self, node: str) -> str:
         return self.reference.nodes[node].signer if node in self.reference.nodes else node
 
     def signature(self, account: str, signed: bytes) -> str:
         if account not in KEYS:
-            return "0x" + "ab" * self.mostly(self.pick(0, 0, 1024), 1025)
-        return self.mostly(sign(signed, KEYS[account]), "0x", "0x" + "1b" * 65)
+            return "0x" + "ab" * self.usually(self.pick(0, 0, 1024), 1025)
+        return self.usually(sign(signed, KEYS[account]), "0x", "0x" + "1b" * 65)
 
     def sender(self, account: str) -> str:
         return account if account in KEYS and self.chance(0.2) else HELPER
@@ -101,26 +101,26 @@ class Players:
         if (
             isinstance(call, governance_actions.Admit)
             and call.group in self.reference.owners
-            and self.mostly(True, False)
+            and self.usually(True, False)
         ):
-            self.say_as_owner(
+            self.send_as_owner(
                 "consent", messages.GroupConsent, call.group, member=call.node, signer=call.signer
             )
-        ttl_s = self.mostly(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
+        ttl_s = self.usually(self.pick(0, 30 * DAY_S), -1, 30 * DAY_S + 1)
         action = governance_actions.GovernanceAction.draft(
             call, self.at, expiry_unix_s=self.chain.now_unix_s + ttl_s, salt=self.any_digest()
         )
         enough = sort_addresses(self.random.sample(self.reference.members, self.reference.threshold))
-        signers = self.mostly(enough, enough[1:], enough[:1] * 2, enough[::-1], sort_addresses(self.people))
+        signers = self.usually(enough, enough[1:], enough[:1] * 2, enough[::-1], sort_addresses(self.members))
         signatures = tuple(self.signature(signer, bytes.fromhex(action.digest[2:])) for signer in signers)
-        is_taken = self.twins.execute(action, signers, signatures)
+        is_taken = self.harness.execute(action, signers, signatures)
         if self.chance(0.1):
-            self.twins.execute(action, signers, signatures)
-            self.twins.assert_reverts(call.CONTRACT, call.calldata, "OnlyCouncil")
+            self.harness.execute(action, signers, signatures)
+            self.harness.assert_reverts(call.CONTRACT, call.calldata, "OnlyCouncil")
         return is_taken
 
     def govern(self, task: Task) -> None:
-        node, number = self.pick(*self.nodes), self.mostly(task.number, 99)
+        node, number = self.pick(*self.nodes), self.usually(task.number, 99)
         dismissed = [each for each in self.reference.nodes.values() if not each.admitted]
         back = [
             governance_actions.Admit(node=each.node, signer=each.signer, group=each.group)
@@ -136,7 +136,7 @@ class Players:
                 governance_actions.CreateTask(terms=terms_with(training_s=1)),
                 governance_actions.NameHelper(helper=self.pick(HELPER, FUNDERS[1])),
                 governance_actions.SetMember(
-                    member=self.pick(*self.people), is_member=self.chance(0.5), threshold=self.pick(1, 2, 3)
+                    member=self.pick(*self.members), is_member=self.chance(0.5), threshold=self.pick(1, 2, 3)
                 ),
                 self.pick(
                     governance_actions.Pause,
@@ -177,77 +177,77 @@ class Players:
             continue
         task = self.reference.tasks[len(self.reference.tasks)]
         for funder in FUNDERS:
-            self.twins.send("Treasury", "fund", task.number, self.pick(0, 999, 3**50), sender=funder)
+            self.harness.send("Treasury", "fund", task.number, self.pick(0, 999, 3**50), sender=funder)
         for node in self.nodes:
             self.join(task, node)
         return task
 
     # Nodes outside of rounds
 
-    def say(self, function: str, kind: Any, node: str, **fields: object) -> None:
-        contract, domain, speaker = "Tasks", self.at.tasks_domain, self.signer_of(node)
+    def send_signed(self, function: str, kind: Any, node: str, **fields: object) -> None:
+        contract, domain, speaker = "Tasks", self.at.tasks_domain, self.signer(node)
         if kind not in (messages.Approval, messages.Revocation):
-            contract, domain, speaker = "Registry", self.at.registry_domain, self.mostly(node, speaker)
-        nonce = self.reference.nonces[domain, node] + self.mostly(0, 1)
+            contract, domain, speaker = "Registry", self.at.registry_domain, self.usually(node, speaker)
+        nonce = self.reference.nonces[domain, node] + self.usually(0, 1)
         message = kind(
-            node=node, nonce=nonce, expiry_unix_s=self.chain.now_unix_s - self.mostly(0, 1), **fields
+            node=node, nonce=nonce, expiry_unix_s=self.chain.now_unix_s - self.usually(0, 1), **fields
         )
         signature = self.signature(speaker, message.digest(domain))
-        self.twins.send(contract, function, message, signature, sender=self.sender(speaker))
+        self.harness.send(contract, function, message, signature, sender=self.sender(speaker))
 
     def join(self, task: Task, node: str | None = None) -> None:
         node = node or self.pick(*self.nodes)
         digests = {
-            "terms_digest": self.mostly(task.terms.digest, task.terms.spec_digest),
+            "terms_digest": self.usually(task.terms.digest, task.terms.spec_digest),
             "policy_digest": digest(3),
         }
-        self.say("approve", messages.Approval, node, task=self.mostly(task.number, 99), **digests)
-        self.twins.send("Treasury", "deposit", task.number, node)
+        self.send_signed("approve", messages.Approval, node, task=self.usually(task.number, 99), **digests)
+        self.harness.send("Treasury", "deposit", task.number, node)
 
     def leave(self, task: Task) -> None:
         node = self.pick(*self.nodes)
-        self.say("revoke", messages.Revocation, node, task=task.number)
-        self.twins.send("Treasury", "withdraw", task.number, node)
+        self.send_signed("revoke", messages.Revocation, node, task=task.number)
+        self.harness.send("Treasury", "withdraw", task.number, node)
 
     def rotate(self, _: Task) -> None:
-        self.say("rotate", messages.Rotation, self.pick(*self.nodes), signer=self.any_key())
+        self.send_signed("rotate", messages.Rotation, self.pick(*self.nodes), signer=self.any_key())
 
-    def say_as_owner(self, function: str, kind: Any, group: int, **fields: object) -> None:
-        self.say(
-            function, kind, self.mostly(self.reference.owners[group], *self.nodes), group=group, **fields
+    def send_as_owner(self, function: str, kind: Any, group: int, **fields: object) -> None:
+        self.send_signed(
+            function, kind, self.usually(self.reference.owners[group], *self.nodes), group=group, **fields
         )
 
     def manage_group(self, _: Task) -> None:
         group, node = self.pick(1, *self.reference.owners), self.pick(*self.nodes)
         if self.chance(0.5):
-            self.say_as_owner(
+            self.send_as_owner(
                 "changePayee", messages.PayeeChange, group, payee=self.pick(node, self.any_key())
             )
         else:
-            self.say_as_owner("changeOwner", messages.OwnerChange, group, owner=node)
+            self.send_as_owner("changeOwner", messages.OwnerChange, group, owner=node)
 
     # Rounds
 
-    def go_on(self, task: Task) -> None:
+    def make_progress(self, task: Task) -> None:
         """The next thing that a task needs: mostly, a phase from its beginning to its end."""
         state = task.latest
         if task.is_paused:
             self.execute_action(governance_actions.Unpause(task=task.number))
         elif not state.is_open:
-            if not self.twins.send("Rounds", "requestRound", task.number, sender=self.reference.helper):
+            if not self.harness.send("Rounds", "requestRound", task.number, sender=self.reference.helper):
                 self.join(task)
-            self.chain.mine(self.mostly(2, 1, 257, 258))
+            self.chain.mine(self.usually(2, 1, 257, 258))
         else:
             drawn = state.proposers if state.phase <= Phase.OPENING else state.voters
-            turnout = self.mostly(self.pick(1, 1, 1, 0.8), 0, 0.5)
+            turnout = self.usually(self.pick(1, 1, 1, 0.8), 0, 0.5)
             self.submit_phase(task, state.phase, [node for node in drawn if self.chance(turnout)])
-            if not self.twins.send("Rounds", "advance", task.number):
+            if not self.harness.send("Rounds", "advance", task.number):
                 self.wait_until(state.deadline_unix_s + self.pick(0, 1, 1))
 
-    def stray(self, task: Task) -> None:
+    def send_stray_message(self, task: Task) -> None:
         """Anybody's message, as a rule of the present phase."""
         phase = task.latest.phase if task.latest.phase in FUNCTIONS else self.pick(*FUNCTIONS)
-        self.submit_phase(task, self.mostly(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
+        self.submit_phase(task, self.usually(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
 
     def submit_phase(self, task: Task, phase: Phase, nodes: list[str]) -> None:
         calls = []
@@ -255,26 +255,26 @@ class Players:
             message = self.message(task, phase, node)
             call = (FUNCTIONS[phase], message)
             if phase not in (Phase.OPENING, Phase.REVEALING):
-                call += (self.signature(self.signer_of(node), message.digest(self.at.rounds_domain)),)
+                call += (self.signature(self.signer(node), message.digest(self.at.rounds_domain)),)
             if self.chance(0.3):
                 calls.append(call)
             else:
-                self.twins.send("Rounds", *call, sender=self.sender(self.signer_of(node)))
+                self.harness.send("Rounds", *call, sender=self.sender(self.signer(node)))
         if calls:
-            self.twins.relay(calls)
+            self.harness.relay(calls)
 
     def message(self, task: Task, phase: Phase, node: str) -> Any:
         state = task.latest
-        context = self.mostly(state.context, digest(9)[:34])
+        context = self.usually(state.context, digest(9)[:34])
         place = {"node": node, "task": task.number, "round": max(1, len(task.rounds)), "context": context}
         if phase is Phase.ATTESTING:
-            aggregate = state.seed if self.chance(0.85) else self.mostly(digest(4), ZERO_DIGEST, digest(5))
-            score = self.mostly(self.pick(-LIMIT, -1, 0, 0, 1, 7, LIMIT), LIMIT + 1, BROKEN_SCORE)
+            aggregate = state.seed if self.chance(0.85) else self.usually(digest(4), ZERO_DIGEST, digest(5))
+            score = self.usually(self.pick(-LIMIT, -1, 0, 0, 1, 7, LIMIT), LIMIT + 1, BROKEN_SCORE)
             return messages.Attestation.model_construct(
                 **place, aggregate_digest=aggregate, score_micronats=score
             )
         if phase <= Phase.OPENING:
-            adapter = self.mostly(self.any_digest(), ZERO_DIGEST, state.parent_digest, digest(6))
+            adapter = self.usually(self.any_digest(), ZERO_DIGEST, state.parent_digest, digest(6))
             secret = messages.Opening(**place, adapter_digest=adapter, report_digest=digest(7))
             hidden, sent, message = (
                 secret.seal(state.parent_digest),
@@ -283,32 +283,32 @@ class Players:
             )
         else:
             scores = tuple(self.score(state.opened[each]) for each in sort_addresses(state.opened))
-            scores = self.mostly(scores, (*scores, 0), (-LIMIT - 1, *scores[1:]))
+            scores = self.usually(scores, (*scores, 0), (-LIMIT - 1, *scores[1:]))
             secret = messages.Reveal.model_construct(**place, scores_micronats=scores, salt=self.any_digest())
             hidden, sent, message = secret.commitment, state.commitments, secret.commit()
         if phase in (Phase.OPENING, Phase.REVEALING):
-            return self.mostly(self.secrets.get(sent.get(node), secret), secret)
+            return self.usually(self.secrets.get(sent.get(node), secret), secret)
         self.secrets[hidden] = secret
         return message
 
     def score(self, adapter_digest: str) -> int:
         """Voters agree by and large, for an adapter's digest decides how good it is. Ties are frequent."""
-        worth = (BROKEN_SCORE, UNAVAILABLE_SCORE, -50_000, -1, 0, 2, 2, 900, 70_001, 70_001)[
+        base_score = (BROKEN_SCORE, UNAVAILABLE_SCORE, -50_000, -1, 0, 2, 2, 900, 70_001, 70_001)[
             int(adapter_digest, 16) % 10
         ]
         if self.chance(0.15):
             return self.pick(
                 BROKEN_SCORE, UNAVAILABLE_SCORE, LIMIT, -LIMIT, self.random.randint(-LIMIT, LIMIT)
             )
-        return worth if worth < -LIMIT else worth + self.pick(-1, 0, 1)
+        return base_score if base_score < -LIMIT else base_score + self.pick(-1, 0, 1)
 
     # Anybody
 
-    def poke(self, task: Task) -> None:
+    def send_unsigned_call(self, task: Task) -> None:
         """A call that needs no signature, whether its time has come or not."""
-        node, number = self.pick(*self.nodes), self.mostly(task.number, 99)
-        self.twins.send(
-            "Rounds", "requestRound", number, sender=self.pick(node, self.sender(self.signer_of(node)))
+        node, number = self.pick(*self.nodes), self.usually(task.number, 99)
+        self.harness.send(
+            "Rounds", "requestRound", number, sender=self.pick(node, self.sender(self.signer(node)))
         )
         contract, function, *more = self.pick(
             ("Rounds", "advance"),
@@ -318,10 +318,10 @@ class Players:
             ("Treasury", "claim", 1),
             ("Treasury", "refund", FUNDERS[0]),
         )
-        self.twins.send(contract, function, number, *more)
+        self.harness.send(contract, function, number, *more)
 
     def book(self, task: Task) -> None:
-        while self.twins.send("Treasury", "book", task.number):
+        while self.harness.send("Treasury", "book", task.number):
             continue
 
     def wait(self, task: Task) -> None:
@@ -335,19 +335,19 @@ class Players:
         )
         self.appeal(task)
 
-    def wind_up(self) -> None:
+    def settle_everything(self) -> None:
         """From any state, a stranger alone can get everybody their money, except pay that is held."""
         for number, task in self.reference.tasks.items():
             for late_s in (0, 1):
                 self.wait_until(task.lives_until_unix_s + late_s)
-                self.twins.send("Tasks", "expire", number)
+                self.harness.send("Tasks", "expire", number)
             self.book(task)
             for late_s in (-1, 0):
                 self.wait_until(task.ended_unix_s + task.terms.appeal_s + late_s)
                 for function, whom in (("withdraw", task.held), ("claim", task.points), ("refund", FUNDERS)):
                     for each in list(whom):
-                        self.twins.send("Treasury", function, number, each)
-        self.twins.compare_everything()
+                        self.harness.send("Treasury", function, number, each)
+        self.harness.compare_everything()
         held = sum(
             self.reference.claimable(task, group)
             for task in self.reference.tasks.values()
@@ -363,47 +363,47 @@ class Players:
 
 def play(seed: int) -> Counter[str]:
     """One sequence, and what it came to."""
-    players = Players(seed)
-    task = players.begin_task(players.any_terms())
-    players.sloppiness = players.pick(0.005, 0.02, 0.02, 0.1)
+    fuzzer = Fuzzer(seed)
+    task = fuzzer.begin_task(fuzzer.any_terms())
+    fuzzer.error_rate = fuzzer.pick(0.005, 0.02, 0.02, 0.1)
     moves = {
-        players.go_on: 60,
-        players.stray: 6,
-        players.poke: 6,
-        players.govern: 5,
-        players.book: 4,
-        players.appeal: 4,
-        players.join: 3,
-        players.leave: 2,
-        players.wait: 2,
-        players.rotate: 2,
-        players.manage_group: 2,
+        fuzzer.make_progress: 60,
+        fuzzer.send_stray_message: 6,
+        fuzzer.send_unsigned_call: 6,
+        fuzzer.govern: 5,
+        fuzzer.book: 4,
+        fuzzer.appeal: 4,
+        fuzzer.join: 3,
+        fuzzer.leave: 2,
+        fuzzer.wait: 2,
+        fuzzer.rotate: 2,
+        fuzzer.manage_group: 2,
     }
-    for move in players.random.choices(list(moves), list(moves.values()), k=STEPS):
-        if players.chance(0.3 if task.ended_unix_s else 0.005):
-            task = players.begin_task(players.any_terms())
-        chosen = players.pick(*players.reference.tasks.values()) if players.chance(0.1) else task
+    for move in fuzzer.random.choices(list(moves), list(moves.values()), k=STEPS):
+        if fuzzer.chance(0.3 if task.ended_unix_s else 0.005):
+            task = fuzzer.begin_task(fuzzer.any_terms())
+        chosen = fuzzer.pick(*fuzzer.reference.tasks.values()) if fuzzer.chance(0.1) else task
         move(chosen)
-        players.twins.compare_task(chosen)
-    players.twins.compare_everything()
-    players.wind_up()
+        fuzzer.harness.compare_task(chosen)
+    fuzzer.harness.compare_everything()
+    fuzzer.settle_everything()
     for contract, call, error in (
         ("Rounds", ("abort", 1), "OnlyTasks"),
         ("Tasks", ("countRound", 1, True, False), "OnlyRounds"),
         ("Rounds", ("relay", [views.calldata("Rounds", "advance", 1)]), "NotRelayable"),
         ("Council", ("execute", HELPER, bytes(36), ZERO_DIGEST, 0, [], []), "UnknownAction"),
     ):
-        players.twins.assert_reverts(contract, views.calldata(contract, *call), error)
-    for state in (state for task in players.reference.tasks.values() for state in task.rounds):
+        fuzzer.harness.assert_reverts(contract, views.calldata(contract, *call), error)
+    for state in (state for task in fuzzer.reference.tasks.values() for state in task.rounds):
         found = (
             state.phase,
             *(each.standing for each in state.tallies),
             *(each.fault for each in state.results),
         )
-        players.twins.reached.update(map(repr, found))
-        players.twins.reached["two seats"] += state.phase is Phase.FINAL and len(state.balances) == 2
-        players.twins.reached["a seat below zero"] += min(state.balances.values()) < 0
-    return players.twins.reached
+        fuzzer.harness.reached.update(map(repr, found))
+        fuzzer.harness.reached["two seats"] += state.phase is Phase.FINAL and len(state.balances) == 2
+        fuzzer.harness.reached["a seat below zero"] += min(state.balances.values()) < 0
+    return fuzzer.harness.reached
 
 
 def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
@@ -430,41 +430,41 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
 
 
 def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:
-    players = Players(0, networks=85)
-    task = players.begin_task(terms_with(proposers=16, voters=64, gate=players.at.treasury))
-    players.go_on(task)
-    players.go_on(task)
+    fuzzer = Fuzzer(0, networks=85)
+    task = fuzzer.begin_task(terms_with(proposers=16, voters=64, gate=fuzzer.at.treasury))
+    fuzzer.make_progress(task)
+    fuzzer.make_progress(task)
     for phase in FUNCTIONS:
-        players.submit_phase(task, phase, list(task.latest.asked_and_answered()[0]))
-        assert players.twins.send("Rounds", "advance", task.number)
+        fuzzer.submit_phase(task, phase, list(task.latest.expected_and_received()[0]))
+        assert fuzzer.harness.send("Rounds", "advance", task.number)
     assert (task.latest.phase, len(task.latest.opened), len(task.latest.reveals)) == (Phase.FINAL, 16, 64)
-    players.wind_up()
+    fuzzer.settle_everything()
 
 
 def test_they_agree_that_every_fourth_abort_in_a_row_pauses_a_task() -> None:
-    players = Players(0, networks=3)
-    task = players.begin_task(terms_with(rounds=1))
+    fuzzer = Fuzzer(0, networks=3)
+    task = fuzzer.begin_task(terms_with(rounds=1))
     for count in range(1, 9):
         while task.latest.phase is not Phase.TRAINING:
-            players.go_on(task)
-        players.wait_until(task.latest.deadline_unix_s + 1)
-        assert players.twins.send("Rounds", "advance", task.number)
+            fuzzer.make_progress(task)
+        fuzzer.wait_until(task.latest.deadline_unix_s + 1)
+        assert fuzzer.harness.send("Rounds", "advance", task.number)
         assert task.is_paused == (count % 4 == 0)
 
 
 def test_they_agree_that_a_lost_seed_pauses_a_task_at_once() -> None:
-    players = Players(0, networks=3)
-    task = players.begin_task(terms_with(rounds=1))
-    players.go_on(task)
-    players.chain.mine(257)
-    assert players.twins.send("Rounds", "advance", task.number)
+    fuzzer = Fuzzer(0, networks=3)
+    task = fuzzer.begin_task(terms_with(rounds=1))
+    fuzzer.make_progress(task)
+    fuzzer.chain.mine(257)
+    assert fuzzer.harness.send("Rounds", "advance", task.number)
     assert (task.latest.phase, task.is_paused) == (Phase.ABORTED, True)
 
 
 def test_they_agree_on_the_bounds_of_the_terms() -> None:
-    players = Players(0)
+    fuzzer = Fuzzer(0)
     phases = ("training_s", "committing_s", "revealing_s", "attesting_s")
-    bounds = dict.fromkeys(phases, (MIN_PHASE_S, 7 * DAY_S)) | {
+    limits = dict.fromkeys(phases, (MIN_PHASE_S, 7 * DAY_S)) | {
         "rounds": (1, 1_000),
         "proposers": (2, 16),
         "voters": (3, 64),
@@ -472,10 +472,10 @@ def test_they_agree_on_the_bounds_of_the_terms() -> None:
         "tolerance_micronats": (0, 2_000_000),
         "appeal_s": (MIN_PHASE_S, 30 * DAY_S),
         "notice_s": (DAY_S, 30 * DAY_S),
-        "not_before_unix_s": (0, players.chain.now_unix_s + 90 * DAY_S),
+        "not_before_unix_s": (0, fuzzer.chain.now_unix_s + 90 * DAY_S),
     }
-    terms = terms_with(gate=players.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)
-    for name, (least, most) in bounds.items():
-        for value in (max(0, least - 1), least, most, most + 1):
+    terms = terms_with(gate=fuzzer.at.treasury, appeal_s=DAY_S, notice_s=30 * DAY_S)
+    for name, (low, high) in limits.items():
+        for value in (max(0, low - 1), low, high, high + 1):
             call = governance_actions.CreateTask(terms=terms.model_copy(update={name: value}))
-            assert players.execute_action(call) == (least <= value <= most), (name, value)
+            assert fuzzer.execute_action(call) == (low <= value <= high), (name, value)

@@ -22,17 +22,17 @@ from orchestrator.chain.factory import open_lane, open_reader
 from orchestrator.chain.ports import ExecuteAction
 from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from tests.chain.anvil import RICH_KEYS
-from tests.chain.provider import AWKWARD, KEY, AnswerWithError, Habits, running_provider
+from tests.chain.provider import KEY, MANY_QUIRKS, InjectedRpcError, Quirks, running_provider
 from tests.chain.world import DEFAULT_TERMS, World
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
-HABITS = {
-    "many at once": replace(AWKWARD, requests_a_second=10_000),
-    "no batches": Habits(max_in_a_batch=0, refuses_batches_by="status", system_log="last"),
-    "as geth": Habits(max_in_a_batch=10, refuses_batches_by="the first", reverts_as="without data"),
-    "as a free plan": Habits(
-        max_in_a_batch=3, refuses_batches_by="each", block_hash_filter="ignored", system_log="first"
+QUIRKS = {
+    "many at once": replace(MANY_QUIRKS, requests_per_second=10_000),
+    "no batches": Quirks(max_batch_size=0, batch_rejection="status", system_log="last"),
+    "as geth": Quirks(max_batch_size=10, batch_rejection="the first", reverts_as="without data"),
+    "as a free plan": Quirks(
+        max_batch_size=3, batch_rejection="each", block_hash_filter="ignored", system_log="first"
     ),
 }
 
@@ -53,9 +53,9 @@ def as_read(world: World, url: str) -> dict[str, object]:
     }
 
 
-@pytest.mark.parametrize("quirks", HABITS.values(), ids=HABITS)
-def test_everybody_reads_the_same_through_it(played: World, habits: Habits) -> None:
-    with running_provider(played.anvil.rpc_url, habits) as provider:
+@pytest.mark.parametrize("quirks", QUIRKS.values(), ids=QUIRKS)
+def test_everybody_reads_the_same_through_it(played: World, quirks: Quirks) -> None:
+    with running_provider(played.anvil.rpc_url, quirks) as provider:
         assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
         findings = check_provider(provider.url, played.deployment, for_hub=True)
     # The tests' chain has been moved ahead in time.
@@ -64,7 +64,7 @@ def test_everybody_reads_the_same_through_it(played: World, habits: Habits) -> N
 
 @pytest.mark.parametrize("form", ["geth", "besu", "nethermind", "hardhat"])
 def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
-    with running_provider(played.anvil.rpc_url, Habits(reverts_as=form)) as provider:
+    with running_provider(played.anvil.rpc_url, Quirks(reverts_as=form)) as provider:
         rpc, data = Rpc(provider.url), calldata("Lens", "taskOf", 99)
         with pytest.raises(ContractRevertError, match="TaskUnknown"):
             rpc.call(played.deployment.lens, data)
@@ -81,13 +81,13 @@ def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
 
 
 @pytest.mark.parametrize(
-    "quirks", [Habits(base_fee="none"), Habits(base_fee="zero"), AWKWARD], ids=["none", "zero", "no tip"]
+    "quirks", [Quirks(base_fee="none"), Quirks(base_fee="zero"), MANY_QUIRKS], ids=["none", "zero", "no tip"]
 )
-def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp_path: Path) -> None:
+def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text(RICH_KEYS[1])
-    with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, habits) as provider:
+    with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, quirks) as provider:
         lane = open_lane(provider.url, played.deployment, key)
         first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
         assert lane.replacement(first, first.fees) == first
@@ -102,7 +102,7 @@ def test_transactions_are_priced_and_replaced(played: World, habits: Habits, tmp
 
 
 def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    with running_provider(played.anvil.rpc_url, Habits(max_in_a_batch=2)) as provider:
+    with running_provider(played.anvil.rpc_url, Quirks(max_batch_size=2)) as provider:
         for kept_s, exchanges in ((600, 2), (0, 3)):
             monkeypatch.setattr(endpoint, "CAPABILITY_TTL_S", kept_s)
             rpc = Rpc(provider.url)
@@ -118,7 +118,7 @@ def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None
     def fail_once(request: dict[str, Any], result: Any) -> Any:
         blocks.append(request["params"][1])
         if len(blocks) == 1:
-            raise AnswerWithError("internal error")
+            raise InjectedRpcError("internal error")
         return result
 
     with running_provider(played.anvil.rpc_url, alter=fail_once) as provider:
@@ -127,13 +127,15 @@ def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None
 
 
 def test_a_short_quota_is_waited_for_and_nothing_is_asked_twice(played: World) -> None:
-    with running_provider(played.anvil.rpc_url, Habits(requests_a_second=5, retry_after=None)) as provider:
+    with running_provider(played.anvil.rpc_url, Quirks(requests_per_second=5, retry_after=None)) as provider:
         assert len(Rpc(provider.url).headers(range(10))) == 10
     assert provider.requests_by_method == {"eth_getBlockByNumber": 10}
 
 
 def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World) -> None:
-    with running_provider(played.anvil.rpc_url, Habits(requests_a_second=0, retry_after="3600")) as provider:
+    with running_provider(
+        played.anvil.rpc_url, Quirks(requests_per_second=0, retry_after="3600")
+    ) as provider:
         rpc, began_s = Rpc(provider.url, timeout_s=600, retry_timeout_s=600), time.monotonic()
         for _ in range(2):
             with pytest.raises(RpcRateLimitError, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s"):
@@ -154,7 +156,9 @@ def test_a_key_in_the_address_is_never_shown(
     played: World, address: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    with running_provider(played.anvil.rpc_url, Habits(wants_key=True, lacks=("eth_chainId",))) as provider:
+    with running_provider(
+        played.anvil.rpc_url, Quirks(requires_key=True, lacks=("eth_chainId",))
+    ) as provider:
         url = address.format(host=provider.url.split("/")[2], key=KEY)
         with pytest.raises(ChainError) as failure:
             Rpc(EndpointPool([url, url]), played.deployment.chain_id).head()
@@ -165,7 +169,7 @@ def test_a_key_in_the_address_is_never_shown(
 
 def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
     with (
-        running_provider(played.anvil.rpc_url, Habits(wants_key=True)) as provider,
+        running_provider(played.anvil.rpc_url, Quirks(requires_key=True)) as provider,
         pytest.raises(RpcRejectedError, match="API key"),
     ):
         Rpc(provider.url.replace(KEY, "another")).head()
@@ -186,9 +190,9 @@ def test_the_check_says_what_a_provider_cannot_do(played: World) -> None:
     assert not_ok(url) == {}
     assert not_ok(url, chain_id=1) == {"endpoint": "failed"}
     assert not_ok(url, lens="0x" + "12" * 20) == {"contracts": "failed"}
-    with running_provider(url, HABITS["many at once"]) as provider:
+    with running_provider(url, QUIRKS["many at once"]) as provider:
         assert not_ok(provider.url) == {"logs": "warning", "pending block": "warning"}
-    with running_provider(url, Habits(logs_need_an_address=True)) as provider:
+    with running_provider(url, Quirks(logs_require_address=True)) as provider:
         assert (not_ok(provider.url), not_ok(provider.url, for_hub=False)) == ({"logs": "failed"}, {})
     for alter in (without_bloom, without_logs):
         with running_provider(url, alter=alter) as provider:

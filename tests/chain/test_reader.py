@@ -11,8 +11,8 @@ from contracts.protocol.events import EventDecoder
 from contracts.protocol.phase import Phase
 from orchestrator.chain import ports as chain
 from orchestrator.chain.factory import open_reader
-from tests.chain.driver import GIVER, Stage
-from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.driver import FUNDER, ChainDriver
+from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.world import World
 
 
@@ -59,17 +59,17 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     assert of_type(found, events.TaskCreated)[0].terms == played.views.task(1).terms
 
 
-def test_what_anybody_can_cause_without_end_is_not_read(make_stage: Callable[[], Stage]) -> None:
+def test_what_anybody_can_cause_without_end_is_not_read(make_driver: Callable[[], ChainDriver]) -> None:
     """Four thousand gas each: a few blocks full of them held the hub's write lock for half a minute."""
-    stage = make_stage()
+    driver = make_driver()
     nonsense = keccak(text="commit((address,uint64,uint32,bytes16,bytes32),bytes)")[:4]
-    before = stage.block()
-    stage.rounds("relay", (nonsense,) * 50, sender=GIVER)
-    at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": stage.deployment.rounds}
-    assert len(stage.rpc("eth_getLogs", at)) == 50
-    assert not open_reader(stage.anvil.rpc_url, stage.deployment).events(before + 1, stage.block())
-    assert not stage.rpc(
-        "eth_getLogs", at | {"topics": [EventDecoder(stage.deployment).state_changing_topics]}
+    before = driver.block()
+    driver.rounds("relay", (nonsense,) * 50, sender=FUNDER)
+    at = {"fromBlock": hex(before + 1), "toBlock": "latest", "address": driver.deployment.rounds}
+    assert len(driver.rpc("eth_getLogs", at)) == 50
+    assert not open_reader(driver.anvil.rpc_url, driver.deployment).events(before + 1, driver.block())
+    assert not driver.rpc(
+        "eth_getLogs", at | {"topics": [EventDecoder(driver.deployment).state_changing_topics]}
     )
 
 
@@ -96,7 +96,7 @@ def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: Worl
             return result
         # Asked for a range, a lagging node would answer with an empty list and no error.
         if "blockHash" in request["params"][0]:
-            raise AnswerWithError("unknown block")
+            raise InjectedRpcError("unknown block")
         return []
 
     with tampering_proxy(played.anvil.rpc_url, alter) as url:

@@ -15,7 +15,7 @@ from orchestrator.chain.rpc_health.endpoint import open_monitored_endpoints
 from orchestrator.chain.rpc_health.service import CHECK_INTERVAL_S, RpcHealthCheck
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.database import SqlDatabase
-from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.world import World
 from tests.support.databases import Databases, open_test_database
 
@@ -45,7 +45,7 @@ class Watch:
     clock: Clock
     avoided: list[str] = field(default_factory=list)
 
-    def look(self) -> tuple[EndpointHealth, ...]:
+    def check(self) -> tuple[EndpointHealth, ...]:
         """What is found when it is time to look again."""
         self.clock.unix_s += CHECK_INTERVAL_S
         self.service.run_once()
@@ -100,7 +100,7 @@ def other_amount(request: dict[str, Any], result: Any) -> Any:
 
 
 def silent(request: dict[str, Any], result: Any) -> Any:
-    raise AnswerWithError("out of order")
+    raise InjectedRpcError("out of order")
 
 
 def null(request: dict[str, Any], result: Any) -> Any:
@@ -133,20 +133,20 @@ def test_a_node_that_lags_or_lies_is_named(
     database: SqlDatabase,
     caplog: pytest.LogCaptureFixture,
     alter: Alter,
-    words: str | None,
+    fragment: str | None,
     is_disputed: bool,
 ) -> None:
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         watch = watch_over(database, played, url, tampered)
-        first, second = watch.look()
+        first, second = watch.check()
     assert (first.name, second.name) == ("first RPC endpoint", "second RPC endpoint")
-    if words is None:
+    if fragment is None:
         assert (first.fault, second.fault) == (None, None)
         return
     assert second.fault is not None
-    assert words in second.fault
-    assert words in caplog.text
+    assert fragment in second.fault
+    assert fragment in caplog.text
     assert (first.fault is not None) is is_disputed, "who is right in a dispute nobody here can say"
     assert watch.avoided == ([] if is_disputed else ["second RPC endpoint"])
     not_ready, warnings = split_by_severity((first, second))
@@ -157,30 +157,30 @@ def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: SqlDat
     url, alters = played.anvil.rpc_url, [other_hash]
     with tampering_proxy(url, lambda request, result: alters[0](request, result)) as tampered:
         watch = watch_over(database, played, url, tampered)
-        assert watch.look()[1].is_disputed
-        assert watch.look()[1].is_disputed
+        assert watch.check()[1].is_disputed
+        assert watch.check()[1].is_disputed
         alters[0] = honest
-        assert [verdict.fault for verdict in watch.look()] == [None, None]
+        assert [verdict.fault for verdict in watch.check()] == [None, None]
 
 
 def test_it_looks_now_and_then_only(played: World, database: SqlDatabase) -> None:
-    asked: list[str] = []
+    methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
-        asked.append(request["method"])
+        methods.append(request["method"])
         return result
 
     with tampering_proxy(played.anvil.rpc_url, count) as url:
         watch = watch_over(database, played, url, played.anvil.rpc_url)
-        watch.look()
-        seen = len(asked)
+        watch.check()
+        seen = len(methods)
         watch.service.run_once()
         watch.clock.unix_s += CHECK_INTERVAL_S - 1
         watch.service.run_once()
-        assert len(asked) == seen
+        assert len(methods) == seen
         watch.clock.unix_s -= 10_000
         watch.service.run_once()
-        assert len(asked) > seen, "a clock that was set back does not stop it"
+        assert len(methods) > seen, "a clock that was set back does not stop it"
 
 
 def test_a_node_that_answers_null_is_replaced_by_the_other(played: World) -> None:
@@ -207,10 +207,10 @@ def test_a_node_that_fails_is_replaced_by_the_other(played: World, alter: Alter)
 
 
 def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
-    asked: list[str] = []
+    methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
-        asked.append(request["method"])
+        methods.append(request["method"])
         return result
 
     with tampering_proxy(played.anvil.rpc_url, count) as url:
@@ -218,10 +218,10 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
         endpoints.avoid(["first RPC endpoint"])
         reader = open_reader(endpoints, played.deployment)
         reader.head()
-        assert asked == []
+        assert methods == []
         endpoints.avoid([])
         reader.head()
-        assert asked
+        assert methods
 
 
 def test_one_endpoint_alone_is_judged_by_itself() -> None:

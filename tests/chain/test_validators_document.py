@@ -8,31 +8,31 @@ from eth_utils.crypto import keccak
 
 from contracts.protocol.signatures import derive_address
 from tests.chain.driver import FOUNDERS
-from tests.chain.history import Story
+from tests.chain.history import ChainHistory
 from tests.support.paths import REPOSITORY
 
 DOCUMENT = REPOSITORY / "docs/how-to/validators.md"
 FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 
 
-def test_every_command_of_the_document_works(story: Story) -> None:
+def test_every_command_of_the_document_works(history: ChainHistory) -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
-    at = story.stage.deployment
+    at = history.driver.deployment
     # The program itself: npm's launcher starts Node for every call, and ends with 0 whatever happens.
     (cast,) = FOUNDRY.parent.glob("@foundry-rs/cast-*/bin/cast")
     environment = {
         **os.environ,
         "PATH": f"{cast.parent}:{os.environ['PATH']}",
-        "ETH_RPC_URL": story.stage.anvil.rpc_url,
+        "ETH_RPC_URL": history.driver.anvil.rpc_url,
         "COUNCIL": at.council,
         "REGISTRY": at.registry,
         "TASKS": at.tasks,
         "ROUNDS": at.rounds,
         "LENS": at.lens,
         "FROM_BLOCK": str(at.block),
-        "TASK": str(story.task),
+        "TASK": str(history.task),
         # One of its seats is in debt.
-        "ROUND": str(story.refused),
+        "ROUND": str(history.refused),
     }
     done = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", "\n".join(blocks)],
@@ -43,9 +43,9 @@ def test_every_command_of_the_document_works(story: Story) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
-    view = story.stage.view(story.task, story.refused)
+    view = history.driver.view(history.task, history.refused)
     proposer = view.proposers[0]
-    first_key = keccak(story.stage.account_key_of[proposer])
+    first_key = keccak(history.driver.account_keys[proposer])
     for sentence in (
         view.proposals[0].adapter_digest,
         "the contracts name each other",
@@ -55,6 +55,6 @@ def test_every_command_of_the_document_works(story: Story) -> None:
         f"{view.voters[0]} revealed what it had committed to",
         "the context of Training binds the draw",
         f"{proposer} proposed, signed by {derive_address(first_key)}".lower(),
-        *(f"{story.stage.nodes[0]} was admitted by {derive_address(key)}".lower() for key in FOUNDERS[:2]),
+        *(f"{history.driver.nodes[0]} was admitted by {derive_address(key)}".lower() for key in FOUNDERS[:2]),
     ):
         assert sentence in done.stdout

@@ -32,32 +32,32 @@ from contracts.protocol.events import (
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import DAY_S
-from tests.chain import driver as staging
+from tests.chain import driver as driver_module
 from tests.chain import mutations
-from tests.chain.driver import APPEAL_S, COUNCIL_LINE, GIVER, PHASE_S, Acts, Stage
-from tests.chain.expected_findings import HARMLESS, is_named
-from tests.chain.history import Story
+from tests.chain.driver import APPEAL_S, COUNCIL_LINE, FUNDER, PHASE_S, ChainDriver, RoundScript
+from tests.chain.expected_findings import HARMLESS, is_expected_finding
+from tests.chain.history import ChainHistory
 
 PINNED = parse_signers(COUNCIL_LINE)
 
 
-def verify(stage: Stage, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED) -> Verdict:
-    urls = rpc_urls or (stage.anvil.rpc_url,)
-    return verify_task(urls, FolderSource(stage.artifacts), stage.deployment, task, signers)
+def verify(driver: ChainDriver, task: int, *rpc_urls: str, signers: PinnedSigners | None = PINNED) -> Verdict:
+    urls = rpc_urls or (driver.anvil.rpc_url,)
+    return verify_task(urls, FolderSource(driver.artifacts), driver.deployment, task, signers)
 
 
-def facts_of(stage: Stage, task: int) -> TaskFacts:
-    return ChainSource(stage.anvil.rpc_url, stage.deployment).read_task(task)
+def read_facts(driver: ChainDriver, task: int) -> TaskFacts:
+    return ChainSource(driver.anvil.rpc_url, driver.deployment).read_task(task)
 
 
 @pytest.fixture(scope="module")
-def honest(story: Story) -> TaskFacts:
+def honest(history: ChainHistory) -> TaskFacts:
     """The facts of the story's first task."""
-    return facts_of(story.stage, story.task)
+    return read_facts(history.driver, history.task)
 
 
-def wrong_in(stage: Stage, facts: TaskFacts) -> WrongFact:
-    wrong = verify_facts(facts, FolderSource(stage.artifacts), signers=PINNED).wrong
+def find_wrong_fact(driver: ChainDriver, facts: TaskFacts) -> WrongFact:
+    wrong = verify_facts(facts, FolderSource(driver.artifacts), signers=PINNED).wrong
     assert wrong is not None
     return wrong
 
@@ -86,8 +86,8 @@ def flip_one_byte(path: Path) -> bytes:
 # Honest
 
 
-def test_a_story_with_everything_in_it_is_ok(story: Story, honest: TaskFacts) -> None:
-    verdict = verify(story.stage, story.task)
+def test_a_story_with_everything_in_it_is_ok(history: ChainHistory, honest: TaskFacts) -> None:
+    verdict = verify(history.driver, history.task)
     assert (verdict.wrong, verdict.notes) == (None, ())
     assert verdict.rounds == tuple(honest.rounds.values())
     assert [view.phase.label for view in verdict.rounds] == [
@@ -98,175 +98,192 @@ def test_a_story_with_everything_in_it_is_ok(story: Story, honest: TaskFacts) ->
         "aborted",
         "final",
     ]
-    assert {each.fault for each in honest.rounds[story.faulty].results} == set(Fault)
+    assert {each.fault for each in honest.rounds[history.faulty].results} == set(Fault)
     assert verdict.actions == sum(isinstance(logged.event, ActionExecuted) for logged in honest.events)
     assert verdict.signatures == sum(
-        isinstance(e.event, SignedEvent) and concerns(e.event, story.task) for e in honest.events
+        isinstance(e.event, SignedEvent) and concerns(e.event, history.task) for e in honest.events
     )
-    other = verify(story.stage, story.other_task)
+    other = verify(history.driver, history.other_task)
     assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 6)
 
 
-def test_a_gate_that_is_not_the_deployments_treasury_is_counted_as_not_checked(story: Story) -> None:
-    stage, without = story.stage, story.stage.deployment.model_copy(update={"treasury": None})
-    verdict = verify_task([stage.anvil.rpc_url], FolderSource(stage.artifacts), without, story.task, PINNED)
+def test_a_gate_that_is_not_the_deployments_treasury_is_counted_as_not_checked(history: ChainHistory) -> None:
+    driver, without = history.driver, history.driver.deployment.model_copy(update={"treasury": None})
+    verdict = verify_task(
+        [driver.anvil.rpc_url], FolderSource(driver.artifacts), without, history.task, PINNED
+    )
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 1)
-    assert f"the gate {stage.deployment.treasury}" in verdict.notes[0]
+    assert f"the gate {driver.deployment.treasury}" in verdict.notes[0]
 
 
-def test_an_open_round_of_two_seats_is_checked_as_far_as_it_goes(make_stage: Callable[..., Stage]) -> None:
-    stage = make_stage(groups=(1, 2))
-    task = stage.create_task(rounds=1)
-    number = stage.request_round(task)
-    stage.rpc("evm_mine")
+def test_an_open_round_of_two_seats_is_checked_as_far_as_it_goes(
+    make_driver: Callable[..., ChainDriver],
+) -> None:
+    driver = make_driver(groups=(1, 2))
+    task = driver.create_task(rounds=1)
+    number = driver.request_round(task)
+    driver.rpc("evm_mine")
     for phase in map(Phase, range(Phase.REQUESTED, Phase.FINAL + 1)):
-        verdict = verify(stage, task)
+        verdict = verify(driver, task)
         assert (verdict.wrong, verdict.rounds[-1].phase) == (None, phase)
         if Phase.REQUESTED < phase < Phase.FINAL:
-            stage.submit_phase(task, number, Acts())
-            assert verify(stage, task).wrong is None
+            driver.submit_phase(task, number, RoundScript())
+            assert verify(driver, task).wrong is None
         if not phase.closed:
-            stage.rounds("advance", task)
+            driver.rounds("advance", task)
 
 
-def test_rounds_without_a_quorum_are_ok(make_stage: Callable[..., Stage]) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=2)
-    most, at_odds = frozenset(stage.nodes[:2]), {node: sha256_digest(node.encode()) for node in stage.nodes}
-    unproposed = Acts(silent_proposers=most)
-    for acts in (Acts(hiding_voters=most), Acts(silent_attesters=most), Acts(attested=at_odds), unproposed):
-        stage.play(task, stage.open_round(task), acts)
-    verdict = verify(stage, task)
+def test_rounds_without_a_quorum_are_ok(make_driver: Callable[..., ChainDriver]) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=2)
+    majority, at_odds = (
+        frozenset(driver.nodes[:2]),
+        {node: sha256_digest(node.encode()) for node in driver.nodes},
+    )
+    unproposed = RoundScript(silent_proposers=majority)
+    for script in (
+        RoundScript(hiding_voters=majority),
+        RoundScript(silent_attesters=majority),
+        RoundScript(attested=at_odds),
+        unproposed,
+    ):
+        driver.play(task, driver.open_round(task), script)
+    verdict = verify(driver, task)
     assert verdict.wrong is None
     assert [view.phase.label for view in verdict.rounds] == ["aborted"] * 4
 
 
-def test_weights_and_an_outer_optimiser_are_recomputed(make_stage: Callable[[], Stage]) -> None:
-    stage = make_stage()
+def test_weights_and_an_outer_optimiser_are_recomputed(make_driver: Callable[[], ChainDriver]) -> None:
+    driver = make_driver()
     outer = {"name": "momentum", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
     spec = {"aggregation": {"rule": "weighted_mean"}, "outer_optimiser": outer}
-    task = stage.create_task(rounds=3, spec=spec)
+    task = driver.create_task(rounds=3, spec=spec)
     for _ in range(2):
-        stage.play(task, stage.open_round(task), Acts())
-    verdict = verify(stage, task)
+        driver.play(task, driver.open_round(task), RoundScript())
+    verdict = verify(driver, task)
     assert verdict.ok, verdict.wrong
     assert [checked.phase.label for checked in verdict.rounds] == ["final", "final"]
-    parent = stage.path(verdict.rounds[1].parent_digest).read_bytes()
-    manifests = stage.specs[task]
+    parent = driver.path(verdict.rounds[1].parent_digest).read_bytes()
+    manifests = driver.specs[task]
     assert len(parent) == manifests.parent_manifest.file_bytes > manifests.manifest.file_bytes
 
 
 # Artifacts
 
 
-def test_one_changed_byte_of_any_artifact_is_named(story: Story, honest: TaskFacts) -> None:
-    stage = story.stage
-    final = stage.view(story.task, story.final)
-    terms = stage.views.task(story.task).terms
+def test_one_changed_byte_of_any_artifact_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+    driver = history.driver
+    final = driver.view(history.task, history.final)
+    terms = driver.views.task(history.task).terms
     reporter = final.proposers[0]
-    report = sha256_digest(f"report of {reporter} for {story.task}/{story.final}".encode())
+    report = sha256_digest(f"report of {reporter} for {history.task}/{history.final}".encode())
     accepted = [
-        (proposal.adapter_digest, "the digest of the accepted adapter", story.final, proposal.node)
+        (proposal.adapter_digest, "the digest of the accepted adapter", history.final, proposal.node)
         for proposal in final.proposals
     ]
     for digest, fact, number, node in (
         *accepted,
         (terms.spec_digest, "the digest of the task spec", None, None),
         (terms.initial_adapter_digest, "the digest of the initial adapter", None, None),
-        (report, "the digest of the report", story.final, reporter),
-        (final.aggregate_digest, "the digest of the aggregate's artifact", story.final, None),
+        (report, "the digest of the report", history.final, reporter),
+        (final.aggregate_digest, "the digest of the aggregate's artifact", history.final, None),
     ):
-        path = stage.path(digest)
+        path = driver.path(digest)
         forged = flip_one_byte(path)
         with changed(path, forged):
-            wrong = wrong_in(stage, honest)
+            wrong = find_wrong_fact(driver, honest)
         assert (wrong.fact, wrong.round, wrong.node) == (fact, number, node)
         assert (wrong.expected, wrong.found) == (digest, sha256_digest(forged))
 
 
-def test_a_missing_or_larger_accepted_adapter_is_named(story: Story) -> None:
-    proposal = story.stage.view(story.task, story.final).proposals[0]
-    path = story.stage.path(proposal.adapter_digest)
+def test_a_missing_or_larger_accepted_adapter_is_named(history: ChainHistory) -> None:
+    proposal = history.driver.view(history.task, history.final).proposals[0]
+    path = history.driver.path(proposal.adapter_digest)
     larger = path.read_bytes() + b"\0"
     for data, found in ((None, "missing"), (larger, sha256_digest(larger))):
         with changed(path, data):
-            wrong = verify(story.stage, story.task).wrong
+            wrong = verify(history.driver, history.task).wrong
         assert wrong is not None
-        assert (wrong.round, wrong.node, wrong.found) == (story.final, proposal.node, found)
+        assert (wrong.round, wrong.node, wrong.found) == (history.final, proposal.node, found)
         assert wrong.suspect is Suspect.STORE
 
 
-def test_a_missing_report_is_counted_as_not_checked(story: Story) -> None:
-    reporter = story.stage.view(story.task, story.final).proposers[0]
-    report = sha256_digest(f"report of {reporter} for {story.task}/{story.final}".encode())
-    with changed(story.stage.path(report), None):
-        verdict = verify(story.stage, story.task)
+def test_a_missing_report_is_counted_as_not_checked(history: ChainHistory) -> None:
+    reporter = history.driver.view(history.task, history.final).proposers[0]
+    report = sha256_digest(f"report of {reporter} for {history.task}/{history.final}".encode())
+    with changed(history.driver.path(report), None):
+        verdict = verify(history.driver, history.task)
     assert verdict.ok
     assert verdict.facts_unchecked == 1
     assert verdict.notes == (f"round 1: the report of {reporter} is not among the artifacts",)
 
 
-def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(story: Story) -> None:
-    view = story.stage.view(story.task, story.faulty)
+def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: ChainHistory) -> None:
+    view = history.driver.view(history.task, history.faulty)
     (broken,) = [proposal for proposal in view.proposals if proposal.standing is Standing.BROKEN]
-    path = story.stage.path(broken.adapter_digest)
+    path = history.driver.path(broken.adapter_digest)
     fact = "the adapter that was not accepted"
     for data in (path.read_bytes() + b"\0", path.read_bytes() + bytes(10_000), b""):
         with changed(path, data):
-            wrong = verify(story.stage, story.task).wrong
+            wrong = verify(history.driver, history.task).wrong
         assert wrong is not None
-        assert (wrong.round, wrong.node) == (story.faulty, broken.node)
+        assert (wrong.round, wrong.node) == (history.faulty, broken.node)
         assert (wrong.fact, wrong.found) == (f"the digest of {fact}", sha256_digest(data))
     with changed(path, None):
-        verdict = verify(story.stage, story.task)
+        verdict = verify(history.driver, history.task)
     assert verdict.ok
-    note = f"round {story.faulty}: {fact} of {broken.node} is not among the artifacts"
+    note = f"round {history.faulty}: {fact} of {broken.node} is not among the artifacts"
     assert (verdict.facts_unchecked, verdict.notes) == (1, (note,))
 
 
 # What voters can do together
 
 
-def test_a_wrong_aggregate_attested_by_everybody_is_named(make_stage: Callable[[], Stage]) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=2)
-    number = stage.open_round(task)
+def test_a_wrong_aggregate_attested_by_everybody_is_named(make_driver: Callable[[], ChainDriver]) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=2)
+    number = driver.open_round(task)
     forged = sha256_digest(b"another aggregate")
-    stage.play(task, number, Acts(attested=dict.fromkeys(stage.nodes, forged)))
-    assert stage.view(task, number).phase is Phase.FINAL
-    wrong = verify(stage, task).wrong
+    driver.play(task, number, RoundScript(attested=dict.fromkeys(driver.nodes, forged)))
+    assert driver.view(task, number).phase is Phase.FINAL
+    wrong = verify(driver, task).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact) == (number, "the aggregate that the quorum attested")
     assert wrong.suspect is Suspect.NODE
-    assert (wrong.expected, wrong.found) == (sha256_digest(stage.aggregate_of_accepted(task, number)), forged)
+    assert (wrong.expected, wrong.found) == (
+        sha256_digest(driver.aggregate_of_accepted(task, number)),
+        forged,
+    )
 
 
 def test_an_oversized_adapter_that_nodes_signed_is_not_blamed_on_the_store(
-    make_stage: Callable[[], Stage], monkeypatch: pytest.MonkeyPatch
+    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=2)
-    oversized = staging.adapter_file(1) + bytes(64)
-    monkeypatch.setattr(staging, "adapter_file", lambda *seed: oversized)
-    stage.play(task, stage.open_round(task), Acts(), until=Phase.ATTESTING)
-    wrong = verify(stage, task).wrong
+    driver = make_driver()
+    task = driver.create_task(rounds=2)
+    oversized = driver_module.adapter_file(1) + bytes(64)
+    monkeypatch.setattr(driver_module, "adapter_file", lambda *seed: oversized)
+    driver.play(task, driver.open_round(task), RoundScript(), until=Phase.ATTESTING)
+    wrong = verify(driver, task).wrong
     assert wrong is not None
     assert (wrong.suspect, wrong.found) == (Suspect.NODE, f"{len(oversized)} bytes")
 
     monkeypatch.setattr(adapters, "_SPARE_BYTES", 8)
-    wrong = verify(stage, task).wrong
+    wrong = verify(driver, task).wrong
     assert wrong is not None
     assert wrong.suspect is Suspect.STORE_OR_NODE
 
 
-def test_an_accepted_adapter_that_breaks_the_manifest_is_named(make_stage: Callable[[], Stage]) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=2)
-    number = stage.open_round(task)
-    bad = stage.view(task, number).proposers[0]
-    stage.play(task, number, Acts(broken=frozenset({bad})), until=Phase.COMMITTING)
-    stage.play(task, number, Acts(), until=Phase.ATTESTING)
-    wrong = verify(stage, task).wrong
+def test_an_accepted_adapter_that_breaks_the_manifest_is_named(
+    make_driver: Callable[[], ChainDriver],
+) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=2)
+    number = driver.open_round(task)
+    bad = driver.view(task, number).proposers[0]
+    driver.play(task, number, RoundScript(broken=frozenset({bad})), until=Phase.COMMITTING)
+    driver.play(task, number, RoundScript(), until=Phase.ATTESTING)
+    wrong = verify(driver, task).wrong
     assert wrong is not None
     assert (wrong.round, wrong.node, wrong.fact) == (number, bad, "the accepted adapter")
     assert wrong.found.startswith("broken: the adapter is not a safetensors file")
@@ -276,18 +293,22 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_named(make_stage: Calla
 # Lies about the chain. The contracts refuse wrong facts, so they are put into what was read.
 
 
-def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None:
-    told = dict(mutations.about_views(honest, story.faulty, story.final))
+def test_every_lie_is_noticed_and_named(history: ChainHistory, honest: TaskFacts) -> None:
+    mutated = dict(mutations.mutate_views(honest, history.faulty, history.final))
     for kind in set(get_args(Event)) - {RelaySkipped}:
-        told.update(mutations.about_event(honest, kind))
-    assert len(told) > 300
-    source, cache = FolderSource(story.stage.artifacts), Cache()
-    said = {
-        lie: verify_facts(facts, source, signers=PINNED, cache=cache).wrong for lie, facts in told.items()
+        mutated.update(mutations.mutate_event(honest, kind))
+    assert len(mutated) > 300
+    source, cache = FolderSource(history.driver.artifacts), Cache()
+    findings = {
+        lie: verify_facts(facts, source, signers=PINNED, cache=cache).wrong for lie, facts in mutated.items()
     }
-    assert {lie for lie, wrong in said.items() if wrong is None} == HARMLESS
-    assert {lie: wrong.fact for lie, wrong in said.items() if wrong and not is_named(lie, wrong.fact)} == {}
-    assert {wrong.suspect for lie, wrong in said.items() if wrong and "CouncilChanged" not in lie} == {
+    assert {lie for lie, wrong in findings.items() if wrong is None} == HARMLESS
+    assert {
+        lie: wrong.fact
+        for lie, wrong in findings.items()
+        if wrong and not is_expected_finding(lie, wrong.fact)
+    } == {}
+    assert {wrong.suspect for lie, wrong in findings.items() if wrong and "CouncilChanged" not in lie} == {
         "endpoint"
     }
 
@@ -304,20 +325,24 @@ def test_every_lie_is_noticed_and_named(story: Story, honest: TaskFacts) -> None
     ],
 )
 def test_what_happens_at_the_wrong_time_is_named(
-    story: Story, honest: TaskFacts, kind: type[Event], later_s: int, fact: str
+    history: ChainHistory, honest: TaskFacts, kind: type[Event], later_s: int, fact: str
 ) -> None:
-    number = honest.events[mutations.place_of(honest, kind)].block
+    number = honest.events[mutations.find_event(honest, kind)].block
     block = replace(honest.blocks[number], time_unix_s=honest.blocks[number].time_unix_s + later_s)
-    assert wrong_in(story.stage, replace(honest, blocks={**honest.blocks, number: block})).fact == fact
+    assert (
+        find_wrong_fact(history.driver, replace(honest, blocks={**honest.blocks, number: block})).fact == fact
+    )
 
 
-def test_money_for_a_task_that_has_begun_is_named(story: Story, honest: TaskFacts) -> None:
-    place = mutations.place_of(honest, TaskEnded)
-    facts = mutations.with_events(honest, place, honest.events[place].event, Funded(story.task, GIVER, 1))
-    assert wrong_in(story.stage, facts).fact == "whether a task that is funded has not begun"
+def test_money_for_a_task_that_has_begun_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+    place = mutations.find_event(honest, TaskEnded)
+    facts = mutations.with_events(honest, place, honest.events[place].event, Funded(history.task, FUNDER, 1))
+    assert find_wrong_fact(history.driver, facts).fact == "whether a task that is funded has not begun"
 
 
-def test_the_first_wrong_fact_in_time_is_named(story: Story, honest: TaskFacts) -> None:
-    late = mutations.with_events(honest, mutations.place_of(honest, Waived))
-    wrong = wrong_in(story.stage, dict(mutations.about_views(late, story.faulty))["Lens.roundOf.context"])
-    assert (wrong.round, wrong.fact) == (story.faulty, "Lens.roundOf.context")
+def test_the_first_wrong_fact_in_time_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+    late = mutations.with_events(honest, mutations.find_event(honest, Waived))
+    wrong = find_wrong_fact(
+        history.driver, dict(mutations.mutate_views(late, history.faulty))["Lens.roundOf.context"]
+    )
+    assert (wrong.round, wrong.fact) == (history.faulty, "Lens.roundOf.context")

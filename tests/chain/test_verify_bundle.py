@@ -24,7 +24,7 @@ from orchestrator.database import SqlDatabase
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.worker.indexer import Indexer
 from tests.chain.anvil import Anvil
-from tests.chain.driver import COUNCIL_LINE, GIVER, Acts, Stage
+from tests.chain.driver import COUNCIL_LINE, FUNDER, ChainDriver, RoundScript
 from tests.support.databases import new_database, open_test_database
 
 ENTRY = AuditEntry(
@@ -34,10 +34,10 @@ Files = dict[str, bytes]
 
 
 @dataclass(frozen=True)
-class Scene:
+class BundleCase:
     """Rows 1 to 3 were anchored, a round was played, 4 to 6 were anchored; 7 and 8 are newer."""
 
-    stage: Stage
+    driver: ChainDriver
     folder: Path
     bundle: bytes
 
@@ -52,25 +52,27 @@ class Scene:
         (self.folder / "bundle.zip").write_bytes(bundle)
         files = {"bundle": "bundle.zip", "deployment": "deployment.json", "signers": "signers"}
         options = [f"--{name}={self.folder / file}" for name, file in files.items()]
-        done = CliRunner().invoke(app, [*options, "--task=1", f"--rpc-url={self.stage.anvil.rpc_url}", *more])
+        done = CliRunner().invoke(
+            app, [*options, "--task=1", f"--rpc-url={self.driver.anvil.rpc_url}", *more]
+        )
         assert "Traceback" not in done.output
         return done.exit_code, done.output
 
 
-def three_more_rows(database: SqlDatabase, stage: Stage) -> None:
+def three_more_rows(database: SqlDatabase, driver: ChainDriver) -> None:
     with database.write() as unit:
         rows = [unit[AuditRepository].append(ENTRY) for _ in range(3)]
-    stage.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number)
+    driver.send("Anchors", "anchor", epoch_root(rows), rows[0].number, rows[-1].number)
 
 
 @pytest.fixture(scope="module")
-def scene(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BundleCase]:
     folder = tmp_path_factory.mktemp("bundle")
-    stage, database = Stage(anvil, folder / "artifacts"), open_test_database(new_database(folder))
-    task, deployment = stage.create_task(rounds=2), stage.deployment
-    three_more_rows(database, stage)
-    stage.play(task, stage.open_round(task), Acts())
-    three_more_rows(database, stage)
+    driver, database = ChainDriver(anvil, folder / "artifacts"), open_test_database(new_database(folder))
+    task, deployment = driver.create_task(rounds=2), driver.deployment
+    three_more_rows(database, driver)
+    driver.play(task, driver.open_round(task), RoundScript())
+    three_more_rows(database, driver)
     with database.write() as unit:
         for _ in range(2):
             unit[AuditRepository].append(ENTRY)
@@ -78,8 +80,8 @@ def scene(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sc
     Indexer(database, reader, SystemClock(), deployment.block, 0).run_once()
     (folder / "deployment.json").write_bytes(deployment.to_json())
     (folder / "signers").write_text(COUNCIL_LINE)
-    service = EvidenceService(database, FolderArtifactStore(stage.artifacts, 1 << 20), deployment)
-    yield Scene(stage, folder, b"".join(service.bundle(task)))
+    service = EvidenceService(database, FolderArtifactStore(driver.artifacts, 1 << 20), deployment)
+    yield BundleCase(driver, folder, b"".join(service.bundle(task)))
     database.close()
 
 
@@ -107,25 +109,25 @@ def rewritten(files: Files) -> Files:
     return files | {evidence.AUDIT_LOG: "".join(f"{row.line()}\n" for row in rows).encode()}
 
 
-def test_a_bundle_is_checked_without_the_hub(scene: Scene) -> None:
-    code, said = scene.verify(scene.bundle)
-    assert code == 0, said
-    assert "audit log: 8 rows, 6 of them" in said
-    assert "not checked: 2 rows of the audit log" in said
-    assert "facts agree, 1 could not be checked" in said
-    assert "pinned: council" in said
-    assert "audit log: 8 rows, 0 of them" in scene.verify(scene.bundle, "--anchored-by", GIVER)[1]
+def test_a_bundle_is_checked_without_the_hub(case: BundleCase) -> None:
+    code, output = case.verify(case.bundle)
+    assert code == 0, output
+    assert "audit log: 8 rows, 6 of them" in output
+    assert "not checked: 2 rows of the audit log" in output
+    assert "facts agree, 1 could not be checked" in output
+    assert "pinned: council" in output
+    assert "audit log: 8 rows, 0 of them" in case.verify(case.bundle, "--anchored-by", FUNDER)[1]
 
 
-def test_a_changed_or_missing_adapter_is_wrong(scene: Scene) -> None:
-    files, name = scene.files, evidence.artifact_name(scene.stage.view(1, 1).proposals[0].adapter_digest)
-    code, said = scene.verify(zipped(files | {name: files[name][:-1] + b"\x01"}))
-    assert (code, "WRONG: round 1: the digest of the accepted adapter" in said) == (1, True)
-    code, said = scene.verify(scene.bundle.replace(files[name], files[name][:-1] + b"\x01"))
-    assert (code, "the bundle is damaged" in said) == (2, True)
+def test_a_changed_or_missing_adapter_is_wrong(case: BundleCase) -> None:
+    files, name = case.files, evidence.artifact_name(case.driver.view(1, 1).proposals[0].adapter_digest)
+    code, output = case.verify(zipped(files | {name: files[name][:-1] + b"\x01"}))
+    assert (code, "WRONG: round 1: the digest of the accepted adapter" in output) == (1, True)
+    code, output = case.verify(case.bundle.replace(files[name], files[name][:-1] + b"\x01"))
+    assert (code, "the bundle is damaged" in output) == (2, True)
     del files[name]
-    code, said = scene.verify(zipped(files))
-    assert (code, "but is missing" in said) == (1, True)
+    code, output = case.verify(zipped(files))
+    assert (code, "but is missing" in output) == (1, True)
 
 
 def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
@@ -144,42 +146,42 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
         (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "outdated"),
         (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "the endpoint shows 1"),
         (lambda files: with_json(files, evidence.INDEX, task=2), 2, "task 2"),
-        (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=GIVER), 2, "another deployment"),
+        (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=FUNDER), 2, "another deployment"),
         (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment"),
         (lambda files: files | {"artifacts/../../x": b""}, 2, "not an expected file"),
         (lambda files: {evidence.README: b""}, 2, "lacks index.json"),
     ],
 )
 def test_a_changed_bundle_is_never_ok(
-    scene: Scene, change: Callable[[Files], Files], code: int, words: str
+    case: BundleCase, change: Callable[[Files], Files], code: int, fragment: str
 ) -> None:
-    found, said = scene.verify(zipped(change(scene.files)))
-    assert (found, words in said) == (code, True), said
+    found, output = case.verify(zipped(change(case.files)))
+    assert (found, fragment in output) == (code, True), output
 
 
-def test_a_hostile_zip_is_refused(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
-    plain = zipped(scene.files)
+def test_a_hostile_zip_is_refused(case: BundleCase, monkeypatch: pytest.MonkeyPatch) -> None:
+    plain = zipped(case.files)
     sizes = plain.rindex(b"PK\x01\x02") + 20
-    for data, words in (
-        (zipped(scene.files, compression=zipfile.ZIP_DEFLATED), "is compressed"),
-        (zipped(scene.files, (evidence.AUDIT_LOG, b"")), "audit.jsonl twice"),
+    for data, fragment in (
+        (zipped(case.files, compression=zipfile.ZIP_DEFLATED), "is compressed"),
+        (zipped(case.files, (evidence.AUDIT_LOG, b"")), "audit.jsonl twice"),
         (plain[:sizes] + (1 << 30).to_bytes(4, "little") * 2 + plain[sizes + 8 :], "claim more bytes"),
-        (scene.bundle[:-30], "damaged"),
+        (case.bundle[:-30], "damaged"),
         (b"", "damaged"),
     ):
-        code, said = scene.verify(data)
-        assert (code, words in said) == (2, True), said
+        code, output = case.verify(data)
+        assert (code, fragment in output) == (2, True), output
     monkeypatch.setattr(verifying, "MAX_READ_BYTES", 200)
-    assert "list of files has more than 200 bytes" in scene.verify(scene.bundle)[1]
+    assert "list of files has more than 200 bytes" in case.verify(case.bundle)[1]
 
 
-def test_options_that_do_not_go_with_a_bundle(scene: Scene) -> None:
-    for more in ("--watch", "--artifacts=folder", "--anchored-by=nobody", f"--bundle={scene.folder}"):
-        assert scene.verify(scene.bundle, more)[0] == 2
+def test_options_that_do_not_go_with_a_bundle(case: BundleCase) -> None:
+    for more in ("--watch", "--artifacts=folder", "--anchored-by=nobody", f"--bundle={case.folder}"):
+        assert case.verify(case.bundle, more)[0] == 2
 
 
-def test_a_bundle_from_before_a_round_accuses_nobody(scene: Scene) -> None:
-    with scene.stage.anvil.rolled_back():
-        scene.stage.play(1, scene.stage.open_round(1), Acts())
-        code, said = scene.verify(scene.bundle)
-    assert (code, "outdated" in said) == (2, True), said
+def test_a_bundle_from_before_a_round_accuses_nobody(case: BundleCase) -> None:
+    with case.driver.anvil.rolled_back():
+        case.driver.play(1, case.driver.open_round(1), RoundScript())
+        code, output = case.verify(case.bundle)
+    assert (code, "outdated" in output) == (2, True), output

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from collegium.verify import checks
 from collegium.verify.cli import app
 from tests.chain.driver import COUNCIL_LINE
-from tests.chain.history import Story
+from tests.chain.history import ChainHistory
 from tests.chain.provider import tampering_proxy
 from tests.chain.test_verify import changed, flip_one_byte
 from tests.chain.test_verify_endpoint import endpoint
@@ -35,16 +35,16 @@ FORBIDDEN_MODULES = (
 
 
 @pytest.fixture
-def options(story: Story, tmp_path: Path) -> Callable[..., list[str]]:
+def options(history: ChainHistory, tmp_path: Path) -> Callable[..., list[str]]:
     deployment = tmp_path / "deployment.json"
-    deployment.write_bytes(story.stage.deployment.to_json())
+    deployment.write_bytes(history.driver.deployment.to_json())
 
     def make(*more: str, **changes: object) -> list[str]:
         values = {
-            "task": story.task,
-            "rpc-url": story.stage.anvil.rpc_url,
+            "task": history.task,
+            "rpc-url": history.driver.anvil.rpc_url,
             "deployment": deployment,
-            "artifacts": story.stage.artifacts,
+            "artifacts": history.driver.artifacts,
         } | {name.replace("_", "-"): value for name, value in changes.items()}
         return [part for name, value in values.items() for part in (f"--{name}", str(value))] + list(more)
 
@@ -56,60 +56,61 @@ def command(options: Callable[..., list[str]]) -> Callable[..., Any]:
     return lambda *more, **changes: CliRunner().invoke(app, options(*more, **changes))
 
 
-def test_it_says_ok(story: Story, command: Callable[..., Any]) -> None:
+def test_it_says_ok(history: ChainHistory, command: Callable[..., Any]) -> None:
     result = command()
     assert result.exit_code == 0, result.output
     assert "facts agree" in result.stdout
     assert "could not be checked" not in result.stdout
     (height, sealed) = re.findall(r"^Task 1 at block (\d+) of (.*) UTC, .* from now$", result.stdout, re.M)[0]
-    assert int(height) == story.stage.block()
-    block = story.stage.rpc("eth_getBlockByNumber", hex(int(height)), False)
+    assert int(height) == history.driver.block()
+    block = history.driver.rpc("eth_getBlockByNumber", hex(int(height)), False)
     assert datetime.fromisoformat(f"{sealed}+00:00").timestamp() == int(block["timestamp"], 16)
-    model = story.stage.view(story.task, story.last).aggregate_digest
-    assert f"{story.last}  {model[2:]}" in result.stdout
+    model = history.driver.view(history.task, history.last).aggregate_digest
+    assert f"{history.last}  {model[2:]}" in result.stdout
     assert "pinned: nothing" in result.stdout
     rows = result.stdout.splitlines()
     assert max(map(len, rows)) <= 80
     assert ["round", "phase", "accepted", "votes", "faults", "points"] in [row.split() for row in rows]
-    assert [row.split()[0] for row in rows if "voided" in row] == [str(story.faulty)]
+    assert [row.split()[0] for row in rows if "voided" in row] == [str(history.faulty)]
     envelope = json.loads(command("--json", "--facts").stdout)
     assert len(envelope["data"]["facts"]) == envelope["data"]["facts_compared"]
     assert (
-        f"round {story.last}: the aggregate that the quorum attested is {model}" in envelope["data"]["facts"]
+        f"round {history.last}: the aggregate that the quorum attested is {model}"
+        in envelope["data"]["facts"]
     )
     assert envelope["ok"] is True
     assert envelope["data"]["facts_unchecked"] == 0
-    assert envelope["data"]["rounds"][story.last - 1]["aggregate_digest"] == model
+    assert envelope["data"]["rounds"][history.last - 1]["aggregate_digest"] == model
 
 
 def test_it_takes_keys_and_several_endpoints(
-    story: Story, command: Callable[..., Any], tmp_path: Path
+    history: ChainHistory, command: Callable[..., Any], tmp_path: Path
 ) -> None:
     signers = tmp_path / "signers"
     signers.write_text(f"{COUNCIL_LINE}  # Clínica")
-    result = command("--rpc-url", story.stage.anvil.rpc_url, signers=signers)
+    result = command("--rpc-url", history.driver.anvil.rpc_url, signers=signers)
     assert result.exit_code == 0, result.output
     assert "pinned: council" in result.stdout
 
 
-def test_it_counts_what_could_not_be_checked(story: Story, command: Callable[..., Any]) -> None:
-    refused = story.stage.view(story.task, story.refused).proposals[0]
-    with changed(story.stage.path(refused.adapter_digest), None):
+def test_it_counts_what_could_not_be_checked(history: ChainHistory, command: Callable[..., Any]) -> None:
+    refused = history.driver.view(history.task, history.refused).proposals[0]
+    with changed(history.driver.path(refused.adapter_digest), None):
         result = command()
     assert result.exit_code == 0
     assert "facts agree, 1 could not be checked" in result.stdout
     assert "not checked: round 3: the adapter that was not accepted" in result.stdout
 
 
-def test_it_names_the_wrong_fact(story: Story, command: Callable[..., Any]) -> None:
-    proposal = story.stage.view(story.task, story.final).proposals[0]
-    path = story.stage.path(proposal.adapter_digest)
+def test_it_names_the_wrong_fact(history: ChainHistory, command: Callable[..., Any]) -> None:
+    proposal = history.driver.view(history.task, history.final).proposals[0]
+    path = history.driver.path(proposal.adapter_digest)
     with changed(path, flip_one_byte(path)):
-        words, result = command("--facts"), command("--json")
-    assert (words.exit_code, result.exit_code) == (1, 1)
-    assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in words.stdout
-    assert "agrees: round 1: the event Drawn.seed is 0x" in words.stdout
-    assert "suspect the artifact store" in words.stdout
+        printed, result = command("--facts"), command("--json")
+    assert (printed.exit_code, result.exit_code) == (1, 1)
+    assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in printed.stdout
+    assert "agrees: round 1: the event Drawn.seed is 0x" in printed.stdout
+    assert "suspect the artifact store" in printed.stdout
     envelope = json.loads(result.stdout)
     assert envelope["ok"] is False
     assert envelope["data"]["wrong"]["node"] == proposal.node
@@ -148,13 +149,15 @@ def test_bad_input_is_no_verdict(command: Callable[..., Any], tmp_path: Path) ->
         assert usage.exit_code == 2
 
 
-def test_an_endpoint_that_answers_null_is_no_verdict(story: Story, command: Callable[..., Any]) -> None:
+def test_an_endpoint_that_answers_null_is_no_verdict(
+    history: ChainHistory, command: Callable[..., Any]
+) -> None:
     for method in ("eth_call", "eth_getLogs", "eth_chainId", "eth_getCode"):
 
         def nothing(request: dict[str, Any], result: Any, method: str = method) -> Any:
             return None if request["method"] == method else result
 
-        with tampering_proxy(story.stage.anvil.rpc_url, nothing) as url:
+        with tampering_proxy(history.driver.anvil.rpc_url, nothing) as url:
             result = command(rpc_url=url)
         assert result.exit_code == 2, result.output
         assert "no verdict: the RPC endpoint gave no usable" in result.stderr

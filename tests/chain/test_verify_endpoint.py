@@ -20,9 +20,9 @@ from collegium.verify.verdict import Suspect
 from contracts.protocol import abi
 from contracts.protocol.codec import abi_type
 from contracts.protocol.deployment import Deployment
-from tests.chain.driver import GIVER, Stage
-from tests.chain.history import Story
-from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.driver import FUNDER, ChainDriver
+from tests.chain.history import ChainHistory
+from tests.chain.provider import InjectedRpcError, tampering_proxy
 
 OTHER_HASH = "0x" + "77" * 32
 MAX_LOGS = 30
@@ -30,22 +30,26 @@ CONTRACTS: tuple[abi.ContractName, ...] = ("Council", "Registry", "Tasks", "Roun
 
 
 def verify(
-    story: Story, *, task: int | None = None, rpc_url: str | None = None, deployment: Deployment | None = None
+    history: ChainHistory,
+    *,
+    task: int | None = None,
+    rpc_url: str | None = None,
+    deployment: Deployment | None = None,
 ) -> Verdict:
-    stage = story.stage
-    source = FolderSource(stage.artifacts)
+    driver = history.driver
+    source = FolderSource(driver.artifacts)
     return verify_task(
-        [rpc_url if rpc_url is not None else stage.anvil.rpc_url],
+        [rpc_url if rpc_url is not None else driver.anvil.rpc_url],
         source,
-        deployment or stage.deployment,
-        task or story.task,
+        deployment or driver.deployment,
+        task or history.task,
     )
 
 
-def lied_to(story: Story, alter: Callable[[dict[str, Any], Any], Any]) -> Verdict:
+def verify_tampered(history: ChainHistory, alter: Callable[[dict[str, Any], Any], Any]) -> Verdict:
     """The verdict through an endpoint that alters its answers."""
-    with tampering_proxy(story.stage.anvil.rpc_url, alter) as url:
-        return verify(story, rpc_url=url)
+    with tampering_proxy(history.driver.anvil.rpc_url, alter) as url:
+        return verify(history, rpc_url=url)
 
 
 @contextmanager
@@ -100,63 +104,65 @@ def flip(at: int) -> Callable[[bytearray], object]:
 
 
 @pytest.mark.parametrize("contract", [*CONTRACTS, "Anchors", "Settlement"])
-def test_other_code_is_named(story: Story, contract: abi.ContractName) -> None:
-    address: str = getattr(story.stage.deployment, contract.lower())
+def test_other_code_is_named(history: ChainHistory, contract: abi.ContractName) -> None:
+    address: str = getattr(history.driver.deployment, contract.lower())
     for change in (flip(0), flip(-1), bytearray.clear, lambda code: code.append(0)):
-        wrong = lied_to(story, code_changed(address, change)).wrong
+        wrong = verify_tampered(history, code_changed(address, change)).wrong
         assert wrong is not None
         assert wrong.fact == f"the code of {contract}"
 
 
-def test_another_library_or_source_of_seeds_is_named(story: Story) -> None:
+def test_another_library_or_source_of_seeds_is_named(history: ChainHistory) -> None:
     (reference,) = abi.load("Rounds").runtime.link_references
-    rounds = story.stage.deployment.rounds
+    rounds = history.driver.deployment.rounds
 
     def relink(code: bytearray) -> None:
         for start in reference.offsets_bytes:
-            code[start : start + 20] = bytes.fromhex(story.stage.deployment.anchors[2:])
+            code[start : start + 20] = bytes.fromhex(history.driver.deployment.anchors[2:])
 
-    wrong = lied_to(story, code_changed(rounds, relink)).wrong
+    wrong = verify_tampered(history, code_changed(rounds, relink)).wrong
     assert wrong is not None
     assert wrong.fact == "the address of Settlement in the code of Rounds"
-    wrong = lied_to(story, code_changed(rounds, flip(reference.offsets_bytes[0]))).wrong
+    wrong = verify_tampered(history, code_changed(rounds, flip(reference.offsets_bytes[0]))).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("the code of Rounds", "one value in all places of each")
-    randomness = story.stage.views.read(str, "Rounds", "randomness")
-    wrong = lied_to(story, code_changed(randomness, flip(20))).wrong
+    randomness = history.driver.views.read(str, "Rounds", "randomness")
+    wrong = verify_tampered(history, code_changed(randomness, flip(20))).wrong
     assert wrong is not None
     assert wrong.fact == "the code of BlockhashRandomness"
 
 
-def test_a_value_that_the_constructor_fixed_is_named(story: Story) -> None:
+def test_a_value_that_the_constructor_fixed_is_named(history: ChainHistory) -> None:
     for contract in CONTRACTS:
-        address: str = getattr(story.stage.deployment, contract.lower())
+        address: str = getattr(history.driver.deployment, contract.lower())
         for offsets_bytes in abi.load(contract).runtime.immutables_bytes:
 
             def everywhere(code: bytearray, offsets_bytes: tuple[int, ...] = offsets_bytes) -> None:
                 for start in offsets_bytes:
                     code[start + 31] ^= 1
 
-            wrong = lied_to(story, code_changed(address, everywhere)).wrong
+            wrong = verify_tampered(history, code_changed(address, everywhere)).wrong
             assert wrong is not None
             assert wrong.fact == f"the immutables of {contract}"
             if len(offsets_bytes) > 1:
-                wrong = lied_to(story, code_changed(address, flip(offsets_bytes[1]))).wrong
+                wrong = verify_tampered(history, code_changed(address, flip(offsets_bytes[1]))).wrong
                 assert wrong is not None
                 assert (wrong.fact, wrong.found[:4]) == (f"the code of {contract}", "2 at")
 
 
-def test_contracts_of_different_deployments_are_named(story: Story, make_stage: Callable[..., Stage]) -> None:
-    deployment = story.stage.deployment
-    with tampering_proxy(story.stage.anvil.rpc_url, lambda request, result: result) as url:
+def test_contracts_of_different_deployments_are_named(
+    history: ChainHistory, make_driver: Callable[..., ChainDriver]
+) -> None:
+    deployment = history.driver.deployment
+    with tampering_proxy(history.driver.anvil.rpc_url, lambda request, result: result) as url:
         for name in map(str.lower, CONTRACTS):
             # An address without a contract of that kind.
             elsewhere = deployment.model_copy(update={name: deployment.anchors})
-            wrong = verify(story, rpc_url=url, deployment=elsewhere).wrong
+            wrong = verify(history, rpc_url=url, deployment=elsewhere).wrong
             assert wrong is not None
             assert wrong.fact == f"the code of {name.capitalize()}"
             assert wrong.suspect is Suspect.DEPLOYMENT
-    one, other = (make_stage(groups=(), collateral=1) for _ in range(2))
+    one, other = (make_driver(groups=(), collateral=1) for _ in range(2))
     for name, fact in (
         ("lens", "Lens.rounds()"),
         ("registry", "Rounds.registry()"),
@@ -173,12 +179,12 @@ def test_contracts_of_different_deployments_are_named(story: Story, make_stage: 
         assert wrong.fact == fact
 
 
-def test_every_address_in_the_deployment_file_is_checked(story: Story) -> None:
-    deployment = story.stage.deployment
+def test_every_address_in_the_deployment_file_is_checked(history: ChainHistory) -> None:
+    deployment = history.driver.deployment
     names = [name for name, value in deployment if isinstance(value, str)]
     assert len(names) == len(deployment.committed_contracts)
     for name in names:
-        wrong = verify(story, deployment=deployment.model_copy(update={name: GIVER})).wrong
+        wrong = verify(history, deployment=deployment.model_copy(update={name: FUNDER})).wrong
         assert wrong is not None, name
         assert (wrong.suspect, wrong.found) == (Suspect.DEPLOYMENT, "0 bytes")
 
@@ -188,12 +194,12 @@ def selector(function: str) -> str:
 
 
 @pytest.mark.parametrize("getter", ["registry", "tasks", "rounds", "council"])
-def test_a_wrong_wire_is_named(story: Story, getter: str) -> None:
+def test_a_wrong_wire_is_named(history: ChainHistory, getter: str) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
-        is_asked = request["method"] == "eth_call" and request["params"][0]["data"] == selector(getter)
-        return "0x" + "00" * 31 + "07" if is_asked else result
+        matches = request["method"] == "eth_call" and request["params"][0]["data"] == selector(getter)
+        return "0x" + "00" * 31 + "07" if matches else result
 
-    wrong = lied_to(story, alter).wrong
+    wrong = verify_tampered(history, alter).wrong
     assert wrong is not None
     assert wrong.fact.endswith(f".{getter}()")
     assert wrong.found == "0x0000000000000000000000000000000000000007"
@@ -221,17 +227,17 @@ def log_changed(event: str, contract: abi.ContractName, change: Callable[[list[A
     return alter
 
 
-def test_a_changed_score_in_the_logs_is_named(story: Story) -> None:
+def test_a_changed_score_in_the_logs_is_named(history: ChainHistory) -> None:
     def change(values: list[Any]) -> None:
         values[0] = (values[0][0] + 1, *values[0][1:])
 
-    wrong = lied_to(story, log_changed("Revealed", "Rounds", change)).wrong
+    wrong = verify_tampered(history, log_changed("Revealed", "Rounds", change)).wrong
     assert wrong is not None
-    assert (wrong.round, wrong.fact) == (story.final, "the revealed scores' commitment")
+    assert (wrong.round, wrong.fact) == (history.final, "the revealed scores' commitment")
 
 
-def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(story: Story) -> None:
-    seed_block = hex(story.stage.view(story.task, story.final).seed_block)
+def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(history: ChainHistory) -> None:
+    seed_block = hex(history.driver.view(history.task, history.final).seed_block)
 
     def another(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block:
@@ -239,55 +245,55 @@ def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(story: St
         return result
 
     def forgotten(request: dict[str, Any], result: Any) -> Any:
-        is_asked = request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block
-        return None if is_asked else result
+        matches = request["method"] == "eth_getBlockByNumber" and request["params"][0] == seed_block
+        return None if matches else result
 
-    wrong = lied_to(story, another).wrong
+    wrong = verify_tampered(history, another).wrong
     assert wrong is not None
-    assert (wrong.round, wrong.fact, wrong.expected) == (story.final, "the event Drawn.seed", OTHER_HASH)
+    assert (wrong.round, wrong.fact, wrong.expected) == (history.final, "the event Drawn.seed", OTHER_HASH)
     with pytest.raises(ChainError, match=f"does not know block {int(seed_block, 16)}"):
-        lied_to(story, forgotten)
+        verify_tampered(history, forgotten)
 
 
-def test_an_endpoint_without_batches_will_do(story: Story) -> None:
-    asked: list[str] = []
+def test_an_endpoint_without_batches_will_do(history: ChainHistory) -> None:
+    requests: list[str] = []
 
     def respond(body: bytes) -> tuple[int, bytes]:
         request = json.loads(body)
         if isinstance(request, list):
-            asked.append("batch")
+            requests.append("batch")
             error = {"code": -32600, "message": "no batches"}
             return 400, json.dumps({"jsonrpc": "2.0", "id": None, "error": error}).encode()
-        asked.append("single")
+        requests.append("single")
         return 200, json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": "0x1"}).encode()
 
     with endpoint(respond) as url:
         rpc = Rpc(url)
         assert rpc.batch([("eth_chainId", ())] * 3) == ["0x1"] * 3
         assert rpc.batch([("eth_chainId", ())]) == ["0x1"]
-    assert asked == ["batch", *["single"] * 4]
+    assert requests == ["batch", *["single"] * 4]
 
 
 # No verdict
 
 
-def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(story: Story) -> None:
+def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(history: ChainHistory) -> None:
     with pytest.raises(UnknownTaskError, match="no task 9"):
-        verify(story, task=9)
+        verify(history, task=9)
     with pytest.raises(UnknownTaskError, match=str(1 << 64)):
-        verify(story, task=1 << 64)
-    elsewhere = story.stage.deployment.model_copy(update={"chain_id": 5})
+        verify(history, task=1 << 64)
+    elsewhere = history.driver.deployment.model_copy(update={"chain_id": 5})
     with pytest.raises(ChainError, match="chain 31337"):
-        verify(story, deployment=elsewhere)
+        verify(history, deployment=elsewhere)
     for url in ("http://127.0.0.1:1", "http://[", "ftp://127.0.0.1", "nonsense", ""):
         with pytest.raises(ChainError):
-            verify(story, rpc_url=url)
+            verify(history, rpc_url=url)
 
 
-def is_not_ok(story: Story, alter: Callable[[dict[str, Any], Any], Any]) -> bool:
+def is_not_ok(history: ChainHistory, alter: Callable[[dict[str, Any], Any], Any]) -> bool:
     """Whether there is no verdict, with a sentence that a terminal can show, or a wrong fact."""
     try:
-        return not lied_to(story, alter).ok
+        return not verify_tampered(history, alter).ok
     except NO_VERDICT_ERRORS as error:
         return str(error).isprintable()
 
@@ -300,17 +306,17 @@ HOSTILE_RESULTS: tuple[Any, ...] = (
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_hostile_answers_are_no_verdict_or_a_wrong_fact(story: Story, method: str) -> None:
+def test_hostile_answers_are_no_verdict_or_a_wrong_fact(history: ChainHistory, method: str) -> None:
     for hostile in HOSTILE_RESULTS:
 
         def alter(request: dict[str, Any], result: Any, hostile: Any = hostile) -> Any:
             return hostile if request["method"] == method else result
 
-        assert is_not_ok(story, alter), hostile
+        assert is_not_ok(history, alter), hostile
 
 
 @pytest.mark.parametrize("function", ["taskOf", "roundOf", "nodeOf", "members", "totalOwed"])
-def test_hostile_views_are_no_verdict_or_a_wrong_fact(story: Story, function: str) -> None:
+def test_hostile_views_are_no_verdict_or_a_wrong_fact(history: ChainHistory, function: str) -> None:
     entries = [e for name in CONTRACTS for e in abi.load(name).abi if e.get("name") == function]
     signature = f"{function}({','.join(abi_type(each) for each in entries[0]['inputs'])})"
     prefix = "0x" + keccak(text=signature)[:4].hex()
@@ -324,13 +330,13 @@ def test_hostile_views_are_no_verdict_or_a_wrong_fact(story: Story, function: st
     ):
 
         def alter(request: dict[str, Any], result: Any, change: Any = change) -> Any:
-            is_asked = request["method"] == "eth_call" and request["params"][0]["data"].startswith(prefix)
-            return change(result) if is_asked else result
+            matches = request["method"] == "eth_call" and request["params"][0]["data"].startswith(prefix)
+            return change(result) if matches else result
 
-        assert is_not_ok(story, alter)
+        assert is_not_ok(history, alter)
 
 
-def test_doubled_foreign_and_removed_logs_are_no_verdict(story: Story) -> None:
+def test_doubled_foreign_and_removed_logs_are_no_verdict(history: ChainHistory) -> None:
     def doubled(logs: list[Any]) -> list[Any]:
         return [*logs, logs[-1]]
 
@@ -352,24 +358,24 @@ def test_doubled_foreign_and_removed_logs_are_no_verdict(story: Story) -> None:
             return change(result) if request["method"] == "eth_getLogs" and result else result
 
         with pytest.raises(ChainError, match="log"):
-            lied_to(story, alter)
+            verify_tampered(history, alter)
 
 
-def test_stated_counts_are_not_followed(story: Story) -> None:
+def test_stated_counts_are_not_followed(history: ChainHistory) -> None:
     """Rounds and blocks are asked for by what was logged, not by what a view states."""
-    asked = 0
+    requests = 0
 
     def many_blocks(request: dict[str, Any], result: Any) -> Any:
         return hex(1 << 62) if request["method"] == "eth_blockNumber" else result
 
     with pytest.raises(ChainError, match="implausible"):
-        lied_to(story, many_blocks)
+        verify_tampered(history, many_blocks)
 
     task_of = "0x" + keccak(text="taskOf(uint64)")[:4].hex()
 
     def many(request: dict[str, Any], result: Any) -> Any:
-        nonlocal asked
-        asked += 1
+        nonlocal requests
+        requests += 1
         if request["method"] == "eth_call":
             data = request["params"][0]["data"]
             if data.startswith(task_of):
@@ -377,14 +383,14 @@ def test_stated_counts_are_not_followed(story: Story) -> None:
                 return result[: 2 + 64 * 18] + "00" * 28 + "ffffffff" + result[2 + 64 * 19 :]
         return result
 
-    wrong = lied_to(story, many).wrong
+    wrong = verify_tampered(history, many).wrong
     assert wrong is not None
-    assert (wrong.fact, wrong.expected) == ("Lens.taskOf.rounds_requested", str(story.last))
-    assert asked < 500
+    assert (wrong.fact, wrong.expected) == ("Lens.taskOf.rounds_requested", str(history.last))
+    assert requests < 500
 
 
-def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(story: Story) -> None:
-    head = hex(story.stage.block())
+def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(history: ChainHistory) -> None:
+    head = hex(history.driver.block())
     times = 0
 
     def alter(request: dict[str, Any], result: Any) -> Any:
@@ -396,26 +402,26 @@ def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(story: Story) -
         return result
 
     with pytest.raises(ChainError, match="was replaced while it was read"):
-        lied_to(story, alter)
+        verify_tampered(history, alter)
 
 
-def test_an_endpoint_that_gives_few_logs_at_a_time_will_do(story: Story) -> None:
+def test_an_endpoint_that_gives_few_logs_at_a_time_will_do(history: ChainHistory) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs" and len(result) > MAX_LOGS:
-            raise AnswerWithError(f"query returned more than {MAX_LOGS} results")
+            raise InjectedRpcError(f"query returned more than {MAX_LOGS} results")
         return result
 
-    assert lied_to(story, alter).ok
+    assert verify_tampered(history, alter).ok
 
 
-def test_refusals_are_no_verdict(story: Story) -> None:
+def test_refusals_are_no_verdict(history: ChainHistory) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs":
-            raise AnswerWithError("query returned more than 10000 results\x1b[2J")
+            raise InjectedRpcError("query returned more than 10000 results\x1b[2J")
         return result
 
     with pytest.raises(RpcRejectedError, match="more than 10000 results·"):
-        lied_to(story, alter)
+        verify_tampered(history, alter)
 
 
 @pytest.mark.parametrize(

@@ -15,51 +15,51 @@ from contracts.protocol.events import PhaseChanged
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, attesting_context, committing_context
 from contracts.protocol.signatures import derive_address, new_private_key
-from tests.chain.driver import COUNCIL_LINE, Acts, Stage, adapter_file
-from tests.chain.history import Story
+from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript, adapter_file
+from tests.chain.history import ChainHistory
 from tests.chain.provider import Alter, tampering_proxy
-from tests.chain.test_verify import PINNED, facts_of, verify
+from tests.chain.test_verify import PINNED, read_facts, verify
 
 
-def known(stage: Stage) -> str:
+def signers_file(driver: ChainDriver) -> str:
     """A signers' file with the keys that the nodes have now."""
-    return "\n".join(f"{node} {derive_address(key)}" for node, key in stage.key_of.items())
+    return "\n".join(f"{node} {derive_address(key)}" for node, key in driver.signing_keys.items())
 
 
-def replacing(words: dict[str, str]) -> Alter:
+def replacing(replacements: dict[str, str]) -> Alter:
     """An endpoint that puts other 0x words in place of these, wherever they stand."""
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         text = json.dumps(result)
-        for old, new in words.items():
+        for old, new in replacements.items():
             text = text.replace(old[2:], new[2:])
         return json.loads(text)
 
     return alter
 
 
-def one_round(stage: Stage) -> tuple[int, int]:
+def one_round(driver: ChainDriver) -> tuple[int, int]:
     """A task with one final round."""
-    task = stage.create_task(rounds=2)
-    number = stage.open_round(task)
-    stage.play(task, number, Acts())
-    assert stage.view(task, number).phase is Phase.FINAL
+    task = driver.create_task(rounds=2)
+    number = driver.open_round(task)
+    driver.play(task, number, RoundScript())
+    assert driver.view(task, number).phase is Phase.FINAL
     return task, number
 
 
 # Another final model
 
 
-def forged_words(stage: Stage, task: int, number: int) -> dict[str, str]:
+def forge_replacements(driver: ChainDriver, task: int, number: int) -> dict[str, str]:
     """What an endpoint replaces in its answers so that a round's first proposer proposed another adapter.
 
     All that follows is recomputed and stored: seal, commitments, contexts, the aggregate. It takes no key.
     """
-    view = stage.view(task, number)
-    events = [e.event for e in facts_of(stage, task).events]
+    view = driver.view(task, number)
+    events = [e.event for e in read_facts(driver, task).events]
     context = {e.phase: e.context for e in events if isinstance(e, PhaseChanged)}
-    opening = stage.openings(task, number, Acts())[0]
-    forged = opening.model_copy(update={"adapter_digest": stage.store(adapter_file(666))})
+    opening = driver.openings(task, number, RoundScript())[0]
+    forged = opening.model_copy(update={"adapter_digest": driver.store(adapter_file(666))})
     changed = {opening.adapter_digest: forged.adapter_digest}
     proposals = {p.node: changed.get(p.adapter_digest, p.adapter_digest) for p in view.proposals}
     tallies = [ProposalTally(p.node, p.standing, p.effect_micronats) for p in view.proposals]
@@ -68,7 +68,7 @@ def forged_words(stage: Stage, task: int, number: int) -> dict[str, str]:
         reveal.model_copy(update={"context": context[Phase.COMMITTING]}).commitment: reveal.model_copy(
             update={"context": committing}
         ).commitment
-        for reveal in stage.reveals(task, number, Acts())
+        for reveal in driver.reveals(task, number, RoundScript())
     }
     return {
         opening.seal(view.parent_digest): forged.seal(view.parent_digest),
@@ -76,52 +76,52 @@ def forged_words(stage: Stage, task: int, number: int) -> dict[str, str]:
         **commitments,
         context[Phase.COMMITTING]: committing,
         context[Phase.ATTESTING]: attesting_context(committing, tallies),
-        view.aggregate_digest: stage.store(stage.aggregate_of_accepted(task, number, changed)),
+        view.aggregate_digest: driver.store(driver.aggregate_of_accepted(task, number, changed)),
     }
 
 
 def test_an_endpoint_and_a_store_cannot_give_another_model(
-    make_stage: Callable[[], Stage], monkeypatch: pytest.MonkeyPatch
+    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stage = make_stage()
-    task, number = one_round(stage)
-    with tampering_proxy(stage.anvil.rpc_url, replacing(forged_words(stage, task, number))) as url:
-        for signers in (None, PINNED, parse_signers(known(stage))):
-            wrong = verify(stage, task, url, signers=signers).wrong
+    driver = make_driver()
+    task, number = one_round(driver)
+    with tampering_proxy(driver.anvil.rpc_url, replacing(forge_replacements(driver, task, number))) as url:
+        for signers in (None, PINNED, parse_signers(signers_file(driver))):
+            wrong = verify(driver, task, url, signers=signers).wrong
             assert wrong is not None
             assert (wrong.round, wrong.fact) == (number, "the signature of the proposal")
             assert wrong.suspect is Suspect.ENDPOINT
         # Nothing but the signatures gives it away.
         monkeypatch.setattr(SignatureChecks, "message", lambda *arguments, **more: True)
-        verdict = verify(stage, task, url)
+        verdict = verify(driver, task, url)
     assert verdict.ok, verdict.wrong
-    assert verdict.rounds[0].aggregate_digest != stage.view(task, number).aggregate_digest
+    assert verdict.rounds[0].aggregate_digest != driver.view(task, number).aggregate_digest
 
 
-def test_keys_that_the_registry_made_up_are_named(make_stage: Callable[[], Stage]) -> None:
+def test_keys_that_the_registry_made_up_are_named(make_driver: Callable[[], ChainDriver]) -> None:
     """Whoever controls the endpoint can show a registry, and rounds, of its own."""
-    stage = make_stage()
-    task, _ = one_round(stage)
-    real = parse_signers("\n".join(f"{node} {derive_address(new_private_key())}" for node in stage.nodes))
-    assert verify(stage, task, signers=parse_signers(known(stage))).ok
-    wrong = verify(stage, task, signers=real).wrong
+    driver = make_driver()
+    task, _ = one_round(driver)
+    real = parse_signers("\n".join(f"{node} {derive_address(new_private_key())}" for node in driver.nodes))
+    assert verify(driver, task, signers=parse_signers(signers_file(driver))).ok
+    wrong = verify(driver, task, signers=real).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.suspect) == ("the signature of the approval", Suspect.SIGNERS)
-    stranger = stage.nodes[0]
-    some = parse_signers(f"{COUNCIL_LINE}\n# {known(stage)}")
-    wrong = verify(stage, task, signers=some).wrong
+    unpinned = driver.nodes[0]
+    some = parse_signers(f"{COUNCIL_LINE}\n# {signers_file(driver)}")
+    wrong = verify(driver, task, signers=some).wrong
     assert wrong is not None
-    assert (wrong.node, wrong.expected) == (stranger, "by a key in the signers file")
+    assert (wrong.node, wrong.expected) == (unpinned, "by a key in the signers file")
 
 
 # Several endpoints
 
 
-def test_endpoints_that_differ_are_named(make_stage: Callable[[], Stage]) -> None:
-    stage = make_stage()
-    task, _ = one_round(stage)
-    honest = stage.anvil.rpc_url
-    assert verify(stage, task, honest, honest).ok
+def test_endpoints_that_differ_are_named(make_driver: Callable[[], ChainDriver]) -> None:
+    driver = make_driver()
+    task, _ = one_round(driver)
+    honest = driver.anvil.rpc_url
+    assert verify(driver, task, honest, honest).ok
 
     def without_the_last(request: dict[str, Any], result: Any) -> Any:
         return result[:-1] if request["method"] == "eth_getLogs" else result
@@ -130,59 +130,59 @@ def test_endpoints_that_differ_are_named(make_stage: Callable[[], Stage]) -> Non
         return "0x" if request["method"] == "eth_getCode" else result
 
     with tampering_proxy(honest, without_code) as url:
-        wrong = verify(stage, task, honest, url).wrong
+        wrong = verify(driver, task, honest, url).wrong
         assert wrong is not None
         assert wrong.fact == f"the code of Council at {url.removeprefix('http://')}"
         assert wrong.suspect is Suspect.ENDPOINT
     with tampering_proxy(honest, without_the_last) as url:
         for urls in ((honest, url), (url, honest)):
-            wrong = verify(stage, task, *urls).wrong
+            wrong = verify(driver, task, *urls).wrong
             assert wrong is not None
             assert wrong.fact == f"what {urls[1].removeprefix('http://')} says"
             assert "RoundClosed(task=" in wrong.expected + wrong.found
             assert wrong.suspect is Suspect.ENDPOINT
 
 
-def test_an_endpoint_that_is_behind_agrees(make_stage: Callable[[], Stage]) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=1)
-    before = stage.block()
-    stage.anvil.mine(2)
+def test_an_endpoint_that_is_behind_agrees(make_driver: Callable[[], ChainDriver]) -> None:
+    driver = make_driver()
+    task = driver.create_task(rounds=1)
+    before = driver.block()
+    driver.anvil.mine(2)
 
     def behind(request: dict[str, Any], result: Any) -> Any:
         return hex(before) if request["method"] == "eth_blockNumber" else result
 
-    with tampering_proxy(stage.anvil.rpc_url, behind) as url:
-        verdict = verify(stage, task, stage.anvil.rpc_url, url)
+    with tampering_proxy(driver.anvil.rpc_url, behind) as url:
+        verdict = verify(driver, task, driver.anvil.rpc_url, url)
     assert verdict.ok, verdict.wrong
     assert verdict.block == before
 
 
 def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
-    make_stage: Callable[[], Stage], monkeypatch: pytest.MonkeyPatch
+    make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    stage = make_stage()
-    task = stage.create_task(rounds=1)
-    before = stage.block()
-    honest = stage.anvil.rpc_url
-    stage.anvil.mine(2)
-    sealed_unix_s = int(stage.rpc("eth_getBlockByNumber", hex(before + 1), False)["timestamp"], 16)
+    driver = make_driver()
+    task = driver.create_task(rounds=1)
+    before = driver.block()
+    honest = driver.anvil.rpc_url
+    driver.anvil.mine(2)
+    sealed_unix_s = int(driver.rpc("eth_getBlockByNumber", hex(before + 1), False)["timestamp"], 16)
 
     def older(request: dict[str, Any], result: Any) -> Any:
         return hex(before) if request["method"] == "eth_blockNumber" else result
 
     with tampering_proxy(honest, older) as url:
         monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 300)
-        assert verify(stage, task, honest, url).block == before
+        assert verify(driver, task, honest, url).block == before
         monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
         for urls in ((honest, url), (url, honest)):
             with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} has no block after"):
-                verify(stage, task, *urls)
+                verify(driver, task, *urls)
 
 
-def test_an_endpoint_from_before_the_deployment_gives_no_verdict(story: Story) -> None:
+def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainHistory) -> None:
     """As while it catches up; the others would have no contracts there, and the deployment file no fault."""
-    honest = story.stage.anvil.rpc_url
+    honest = history.driver.anvil.rpc_url
 
     def catching_up(request: dict[str, Any], result: Any) -> Any:
         return "0x0" if request["method"] == "eth_blockNumber" else result
@@ -191,12 +191,17 @@ def test_an_endpoint_from_before_the_deployment_gives_no_verdict(story: Story) -
         tampering_proxy(honest, catching_up) as url,
         pytest.raises(ChainError, match=rf"block 0 at most.*\({url.removeprefix('http://')}\)"),
     ):
-        verify(story.stage, story.task, honest, url)
+        verify(history.driver, history.task, honest, url)
 
 
-def test_an_endpoint_that_fails_is_named_without_its_secrets(story: Story) -> None:
+def test_an_endpoint_that_fails_is_named_without_its_secrets(history: ChainHistory) -> None:
     with pytest.raises(ChainError) as refusal:
-        verify(story.stage, story.task, story.stage.anvil.rpc_url, "http://me:secret@127.0.0.1:1/key?token=2")
+        verify(
+            history.driver,
+            history.task,
+            history.driver.anvil.rpc_url,
+            "http://me:secret@127.0.0.1:1/key?token=2",
+        )
     assert "127.0.0.1:1 " in str(refusal.value)
     assert not any(secret in str(refusal.value) for secret in ("me:", "secret", "key", "token"))
 

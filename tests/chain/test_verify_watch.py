@@ -34,11 +34,11 @@ from contracts.protocol.events import Approved
 from contracts.protocol.governance_actions import CreateTask, Pause
 from contracts.protocol.signatures import derive_address
 from tests.chain.anvil import RICH_KEYS, running_anvil
-from tests.chain.driver import COUNCIL_LINE, Acts, Stage
+from tests.chain.driver import COUNCIL_LINE, ChainDriver, RoundScript
 from tests.chain.mutations import with_events
-from tests.chain.provider import AnswerWithError, tampering_proxy
+from tests.chain.provider import InjectedRpcError, tampering_proxy
 from tests.chain.test_validators_document import DOCUMENT, FOUNDRY
-from tests.chain.test_verify import PINNED, changed, facts_of, wrong_in
+from tests.chain.test_verify import PINNED, changed, find_wrong_fact, read_facts
 from tests.chain.test_verify_endpoint import endpoint
 
 KEY, OTHER_KEY = RICH_KEYS
@@ -51,17 +51,17 @@ WATCH = f"{SOURCES} --watch --signers signers.txt --key-file validator.key --fol
 
 
 @pytest.fixture(scope="module")
-def one_round(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
+def one_round(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainDriver]:
     path = tmp_path_factory.mktemp("watched")
     with running_anvil(path / "anvil.log") as anvil:
-        stage = Stage(anvil, path / "artifacts")
-        stage.create_task(rounds=3, proposers=2, voters=3)
-        play(stage)
-        yield stage
+        driver = ChainDriver(anvil, path / "artifacts")
+        driver.create_task(rounds=3, proposers=2, voters=3)
+        play(driver)
+        yield driver
 
 
 @pytest.fixture
-def stage(one_round: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def driver(one_round: ChainDriver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ChainDriver]:
     """A task with one final round; the working folder has a validator's files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("COLLEGIUM_RPC_URL", one_round.anvil.rpc_url)
@@ -74,29 +74,29 @@ def stage(one_round: Stage, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     one_round.rpc("evm_revert", snapshot)
 
 
-def play(stage: Stage, **acts: Any) -> None:
-    stage.play(TASK, stage.open_round(TASK), Acts(**acts))
+def play(driver: ChainDriver, **script: Any) -> None:
+    driver.play(TASK, driver.open_round(TASK), RoundScript(**script))
 
 
 @contextmanager
-def watching(stage: Stage, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
-    source, at = FolderSource(stage.artifacts), stage.deployment
-    watched = WatchConfig([stage.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * REVERIFY_INTERVAL_S, 60)
+def watching(driver: ChainDriver, webhook_url: str | None = None, **changes: Any) -> Iterator[Watcher]:
+    source, at = FolderSource(driver.artifacts), driver.deployment
+    watched = WatchConfig([driver.anvil.rpc_url], source, at, TASK, PINNED, 0, 2 * REVERIFY_INTERVAL_S, 60)
     with folder.open_folder(Path("watch"), at, TASK, KEY) as opened:
         yield Watcher(
             replace(watched, **changes), opened, Webhook(webhook_url) if webhook_url else None, print
         )
 
 
-def check(stage: Stage, answer: int = 200, **changes: Any) -> list[str]:
+def check(driver: ChainDriver, status: int = 200, **changes: Any) -> list[str]:
     """Start a watcher for one check; the kinds of the alerts that it posts."""
     kinds = []
 
     def take(body: bytes) -> tuple[int, bytes]:
         kinds.append(json.loads(body)["kind"])
-        return answer, b""
+        return status, b""
 
-    with endpoint(take) as url, watching(stage, url, **changes) as watcher:
+    with endpoint(take) as url, watching(driver, url, **changes) as watcher:
         watcher.check(NOW)
     return kinds
 
@@ -121,7 +121,7 @@ def count(more: str = "") -> Any:
     )
 
 
-def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(stage: Stage) -> None:
+def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(driver: ChainDriver) -> None:
     fetched = []
 
     class Counting(FolderSource):
@@ -129,16 +129,16 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
             fetched.append(digest)
             return super().read(digest, max_bytes=max_bytes)
 
-    assert check(stage) == []
-    with watching(stage, source=Counting(stage.artifacts), confirmations=1) as watcher:
-        stage.anvil.mine()
+    assert check(driver) == []
+    with watching(driver, source=Counting(driver.artifacts), confirmations=1) as watcher:
+        driver.anvil.mine()
         watcher.check(NOW)
-        assert fetched == [stage.specs[TASK].digest]
-        play(stage)
-        closing = stage.rpc("eth_getBlockByNumber", "latest", False)
+        assert fetched == [driver.specs[TASK].digest]
+        play(driver)
+        closing = driver.rpc("eth_getBlockByNumber", "latest", False)
         watcher.check(NOW)
         assert (len(signed()), len(fetched)) == (1, 1)
-        stage.anvil.mine()
+        driver.anvil.mine()
         watcher.check(NOW)
         # The spec twice; the parent, two adapters, their reports and the aggregate.
         assert len(fetched) == 2 + 6
@@ -149,66 +149,68 @@ def test_a_round_is_signed_when_confirmed_and_not_fetched_again_after_a_restart(
         assert "stalled" in str(watcher.status.outage)
     last = signed()[1]
     assert (last.result, last.block, last.block_hash) == ("ok", int(closing["number"], 16), closing["hash"])
-    assert last.model_digest == stage.view(TASK, 2).aggregate_digest
+    assert last.model_digest == driver.view(TASK, 2).aggregate_digest
 
 
-def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wrong(stage: Stage) -> None:
-    snapshot = stage.rpc("evm_snapshot")
-    play(stage)
-    with watching(stage, DEAD) as watcher:
+def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wrong(
+    driver: ChainDriver,
+) -> None:
+    snapshot = driver.rpc("evm_snapshot")
+    play(driver)
+    with watching(driver, DEAD) as watcher:
         watcher.check(NOW)
         first, second = signed()
-        stage.rpc("evm_revert", snapshot)
-        play(stage, attested=dict.fromkeys(stage.nodes, "0x" + "ba" * 32))
+        driver.rpc("evm_revert", snapshot)
+        play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
         watcher.check(NOW)
     assert signed("withdrawn") == [second]
     assert (signed()[0], signed()[1].result) == (first, "wrong")
-    assert check(stage, rpc_urls=[DEAD]) == ["reorganisation", "wrong", "outage"]
+    assert check(driver, rpc_urls=[DEAD]) == ["reorganisation", "wrong", "outage"]
     assert (metric("wrong", "node"), metric("reorganisations_total"), metric("rounds")) == (1, 1, 1)
     result = CliRunner().invoke(cli.app, f"{WATCH} --exit-on-wrong")
     assert result.exit_code == 1
     assert "WRONG: round 2: the aggregate that the quorum attested" in result.stdout
-    stage.request_round(TASK)
-    stage.execute_action(Pause(task=TASK))
+    driver.request_round(TASK)
+    driver.execute_action(Pause(task=TASK))
     result = count("--round 3")
     assert result.exit_code == 1
     assert "signed that round 2 is wrong" in result.stdout
 
 
-def test_a_second_close_behind_a_wrong_round_is_not_signed(stage: Stage) -> None:
-    play(stage, attested=dict.fromkeys(stage.nodes, "0x" + "ba" * 32))
+def test_a_second_close_behind_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:
+    play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
 
     def closes_round_1(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs":
             result[-1]["topics"][2] = f"0x{1:064x}"
         return result
 
-    with tampering_proxy(stage.anvil.rpc_url, closes_round_1) as url:
-        assert check(stage, rpc_urls=[url]) == ["wrong"]
-    assert [each.model_digest for each in signed()] == [stage.view(TASK, 1).aggregate_digest]
+    with tampering_proxy(driver.anvil.rpc_url, closes_round_1) as url:
+        assert check(driver, rpc_urls=[url]) == ["wrong"]
+    assert [each.model_digest for each in signed()] == [driver.view(TASK, 1).aggregate_digest]
 
 
-def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(stage: Stage) -> None:
-    adapter = stage.path(stage.view(TASK, 1).proposals[0].adapter_digest)
+def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(driver: ChainDriver) -> None:
+    adapter = driver.path(driver.view(TASK, 1).proposals[0].adapter_digest)
     with changed(adapter, None):
-        assert check(stage, answer=500) == ["outage"]
+        assert check(driver, status=500) == ["outage"]
     assert (metric("outage"), metric("wrong", "store"), metric("unsent_alerts")) == (1, 0, 1)
     with changed(adapter, b"other bytes"):
-        assert check(stage) == ["outage", "wrong"]
-        assert check(stage) == []
+        assert check(driver) == ["outage", "wrong"]
+        assert check(driver) == []
     assert (signed(), metric("wrong", "store")) == ([], 1)
-    assert check(stage) == ["ok"]
+    assert check(driver) == ["ok"]
     # An endpoint that is behind is no reorganisation.
-    assert check(stage, confirmations=1) == ["outage"]
+    assert check(driver, confirmations=1) == ["outage"]
     assert len(signed()) == 1
 
 
-def test_it_stays_up_through_an_outage_and_asks_less_often(stage: Stage) -> None:
+def test_it_stays_up_through_an_outage_and_asks_less_often(driver: ChainDriver) -> None:
     waits: list[float] = []
 
     def busy(request: dict[str, Any], result: Any) -> Any:
         if len(waits) < 4:
-            raise AnswerWithError("busy \ud800")
+            raise InjectedRpcError("busy \ud800")
         return result
 
     def wait(seconds: float) -> None:
@@ -217,16 +219,16 @@ def test_it_stays_up_through_an_outage_and_asks_less_often(stage: Stage) -> None
             raise KeyboardInterrupt
 
     with (
-        tampering_proxy(stage.anvil.rpc_url, busy) as url,
-        watching(stage, rpc_urls=[url]) as watcher,
+        tampering_proxy(driver.anvil.rpc_url, busy) as url,
+        watching(driver, rpc_urls=[url]) as watcher,
         pytest.raises(KeyboardInterrupt),
     ):
         run_watch_loop(watcher, 1, once=False, exit_on_wrong=True, wait=wait)
     assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
 
 
-def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    check(stage)
+def test_a_lying_endpoint_takes_no_verdict_away(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    check(driver)
     (verdict,) = signed()
 
     def events_cut(request: dict[str, Any], result: Any) -> Any:
@@ -238,79 +240,81 @@ def test_a_lying_endpoint_takes_no_verdict_away(stage: Stage, monkeypatch: pytes
     def other_hash(request: dict[str, Any], result: Any) -> Any:
         return result | {"hash": ZERO_DIGEST} if no_block(request, result) is None else result
 
-    stage.anvil.mine()
-    honest = stage.anvil.rpc_url
+    driver.anvil.mine()
+    honest = driver.anvil.rpc_url
     for lie, others, kind in (
         (no_block, [], "outage"),
         (events_cut, [], "wrong"),
         (other_hash, [honest], "wrong"),
     ):
         with tampering_proxy(honest, lie) as url:
-            assert check(stage, rpc_urls=[url, *others]) == [kind], lie
+            assert check(driver, rpc_urls=[url, *others]) == [kind], lie
         assert (signed(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
     # Alone it can make up reorganisations, but not until the disk is full.
     monkeypatch.setattr(folder, "MAX_WITHDRAWN", 0)
     with tampering_proxy(honest, other_hash) as url:
-        assert check(stage, rpc_urls=[url]) == ["outage"]
+        assert check(driver, rpc_urls=[url]) == ["outage"]
     assert signed() == [verdict]
 
 
-def test_a_broken_spec_that_nobody_signed_accuses_no_node(stage: Stage) -> None:
-    terms = stage.views.task(TASK).terms.model_copy(update={"spec_digest": stage.store(b"no spec")})
-    stage.execute_action(CreateTask(terms=terms))
+def test_a_broken_spec_that_nobody_signed_accuses_no_node(driver: ChainDriver) -> None:
+    terms = driver.views.task(TASK).terms.model_copy(update={"spec_digest": driver.store(b"no spec")})
+    driver.execute_action(CreateTask(terms=terms))
     for suspect in ("endpoint", "node"):
-        wrong = wrong_in(stage, facts := facts_of(stage, 2))
+        wrong = find_wrong_fact(driver, facts := read_facts(driver, 2))
         assert (wrong.fact, wrong.suspect) == ("the task spec", suspect)
-        stage.approve(2, stage.nodes[0])
+        driver.approve(2, driver.nodes[0])
     # An endpoint can make up an approval, if it calls the node's key a wallet.
     approval = facts.events[-1].event
     assert isinstance(approval, Approved)
-    made_up = with_events(facts, len(facts.events) - 1, replace(approval, signature="0x"))
-    wallets = frozenset({derive_address(stage.key_of[stage.nodes[0]])})
-    wrong = wrong_in(stage, replace(made_up, wallets=wallets))
+    forged = with_events(facts, len(facts.events) - 1, replace(approval, signature="0x"))
+    wallets = frozenset({derive_address(driver.signing_keys[driver.nodes[0]])})
+    wrong = find_wrong_fact(driver, replace(forged, wallets=wallets))
     assert (wrong.fact, wrong.suspect) == ("the task spec", "endpoint")
 
 
-def test_a_model_that_hidden_attestations_could_change_does_not_pass(stage: Stage) -> None:
-    play(stage, objecting=frozenset(stage.nodes[:2]), silent_attesters=frozenset(stage.nodes[:1]))
+def test_a_model_that_hidden_attestations_could_change_does_not_pass(driver: ChainDriver) -> None:
+    play(driver, objecting=frozenset(driver.nodes[:2]), silent_attesters=frozenset(driver.nodes[:1]))
     result = CliRunner().invoke(cli.app, f"{SOURCES} --signers signers.txt --json")
     envelope = json.loads(result.stdout)
     assert (result.exit_code, envelope["ok"], envelope["error"]["code"]) == (3, False, "unconfirmed")
     # Nor does a later round that has this model and nobody's signature.
-    play(stage, silent_proposers=frozenset(stage.nodes))
-    assert (check(stage), len(signed())) == (["outage"], 1)
-    with tampering_proxy(stage.anvil.rpc_url, lambda request, result: result) as second:
-        assert (check(stage, rpc_urls=[stage.anvil.rpc_url, second]), len(signed())) == (["ok"], 3)
-    assert (check(stage), len(signed())) == (["outage"], 3)
+    play(driver, silent_proposers=frozenset(driver.nodes))
+    assert (check(driver), len(signed())) == (["outage"], 1)
+    with tampering_proxy(driver.anvil.rpc_url, lambda request, result: result) as second:
+        assert (check(driver, rpc_urls=[driver.anvil.rpc_url, second]), len(signed())) == (["ok"], 3)
+    assert (check(driver), len(signed())) == (["outage"], 3)
 
 
-def test_an_endpoint_cannot_pass_an_older_model_by_a_later_verdict(stage: Stage) -> None:
-    snapshot = stage.rpc("evm_snapshot")
-    play(stage)
-    check(stage)
-    stage.rpc("evm_revert", snapshot)
+def test_an_endpoint_cannot_pass_an_older_model_by_a_later_verdict(driver: ChainDriver) -> None:
+    snapshot = driver.rpc("evm_snapshot")
+    play(driver)
+    check(driver)
+    driver.rpc("evm_revert", snapshot)
     result = count()
     assert (result.exit_code, "shows none after round 1" in result.stderr) == (2, True), result.output
     assert count("--round 1").exit_code == 0
 
 
-def test_no_second_verdict_is_signed_for_one_block(stage: Stage) -> None:
-    check(stage)
+def test_no_second_verdict_is_signed_for_one_block(driver: ChainDriver) -> None:
+    check(driver)
     other = signed()[0].model_copy(update={"model_digest": ZERO_DIGEST})
     (file,) = Path("watch/verdicts").iterdir()
     file.write_bytes(other.to_file(KEY))
     assert "WRONG" in count().stdout
     file.rename(Path("watch/withdrawn", file.name))
-    assert (check(stage), signed()) == (["wrong"], [])
+    assert (check(driver), signed()) == (["wrong"], [])
 
 
-def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    file, view = Path("cache"), stage.view(TASK, 1)
+def test_the_cache_answers_only_for_the_same_inputs(
+    driver: ChainDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file, view = Path("cache"), driver.view(TASK, 1)
     file.write_bytes(f"{ZERO_DIGEST}=0x12".encode() + b"\xff")
     one, two = (AcceptedAdapter(each.node, each.adapter_digest) for each in view.proposals)
 
     def aggregate(parent: str, *accepted: AcceptedAdapter) -> str:
-        source, spec = FolderSource(stage.artifacts), stage.specs[TASK].digest
+        source, spec = FolderSource(driver.artifacts), driver.specs[TASK].digest
         return ArtifactChecks(source, Comparison(), spec, cache.Cache(file)).aggregate_digest(
             1, parent, accepted
         )
@@ -318,7 +322,7 @@ def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: p
     monkeypatch.setattr(cache, "MAX_ENTRIES", 1)
     digest = aggregate(view.parent_digest, one, two)
     aggregate(view.parent_digest, one)
-    with changed(stage.path(one.digest), None):
+    with changed(driver.path(one.digest), None):
         assert aggregate(view.parent_digest, one, two) == digest
         for inputs in (
             (view.parent_digest, one),
@@ -329,16 +333,16 @@ def test_the_cache_answers_only_for_the_same_inputs(stage: Stage, monkeypatch: p
                 aggregate(*inputs)
 
 
-def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
-    check(stage)
+def test_forged_copied_and_foreign_verdicts_do_not_count(driver: ChainDriver) -> None:
+    check(driver)
     (mine,) = signed()
     theirs = mine.model_copy(update={"validator": OTHER})
-    good, stranger = theirs.to_file(OTHER_KEY), stage.nodes[0]
+    good, outsider = theirs.to_file(OTHER_KEY), driver.nodes[0]
     elsewhere = {"chain": 5, "contract": OTHER, "task": 2, "round": 2, "block_hash": ZERO_DIGEST}
     forged = [
         *(theirs.model_copy(update={name: to}).to_file(OTHER_KEY) for name, to in elsewhere.items()),
-        mine.model_copy(update={"validator": stranger, "result": "wrong"}).to_file(
-            stage.account_key_of[stranger].hex()
+        mine.model_copy(update={"validator": outsider, "result": "wrong"}).to_file(
+            driver.account_keys[outsider].hex()
         ),
         theirs.to_file(KEY),
         good.replace(b"result: ok", b"result: wrong"),
@@ -361,9 +365,9 @@ def test_forged_copied_and_foreign_verdicts_do_not_count(stage: Stage) -> None:
     assert "ok: 2 of 2" in count(f"--round 1 --validator {OTHER}").stdout
 
 
-def test_bad_input_is_refused(stage: Stage) -> None:
+def test_bad_input_is_refused(driver: ChainDriver) -> None:
     atomic_write(Path("zero.key"), ZERO_DIGEST.encode(), is_private=True)
-    for arguments, words in (
+    for arguments, fragment in (
         (f"{WATCH} --rpc-url {DEAD}", "nobody is accused"),
         (f"{WATCH} --task 2", "another task"),
         (f"{WATCH} --key-file nothing", "key file nothing"),
@@ -373,17 +377,17 @@ def test_bad_input_is_refused(stage: Stage) -> None:
         (SOURCES, "--once needs --watch"),
     ):
         result = CliRunner().invoke(cli.app, f"{arguments} --once")
-        assert (result.exit_code, words in result.output) == (2, True), result.output
+        assert (result.exit_code, fragment in result.output) == (2, True), result.output
         assert "Traceback" not in result.output
-    with watching(stage), pytest.raises(InvalidInputError, match="another watcher"), watching(stage):
+    with watching(driver), pytest.raises(InvalidInputError, match="another watcher"), watching(driver):
         pass
 
 
-def test_the_documents_examples_work(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_documents_examples_work(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     key, watch, collect, by_hand = re.findall(r"^```bash\n(.*?)^```$", DOCUMENT.read_text(), re.M | re.S)
     monkeypatch.setenv("PATH", f"{FOUNDRY}:{os.environ['PATH']}")
-    monkeypatch.setenv("ETH_RPC_URL", stage.anvil.rpc_url)
-    monkeypatch.setenv("ARTIFACTS", str(stage.artifacts))
+    monkeypatch.setenv("ETH_RPC_URL", driver.anvil.rpc_url)
+    monkeypatch.setenv("ARTIFACTS", str(driver.artifacts))
 
     def bash(block: str) -> int:
         return subprocess.run(["bash", "-euc", block], timeout=60, check=False).returncode
@@ -393,13 +397,13 @@ def test_the_documents_examples_work(stage: Stage, monkeypatch: pytest.MonkeyPat
 
     Path("validator.key").unlink()
     assert bash(key) == 0
-    stage.anvil.mine(12)
+    driver.anvil.mine(12)
     result = CliRunner().invoke(cli.app, [*arguments(watch), "--once"])
     assert result.exit_code == 0, result.output
     monkeypatch.setenv("VALIDATOR", re.findall(r" as (0x\w+)", result.stdout)[0])
     (file,) = Path(shutil.copytree("watch/verdicts", "collected")).iterdir()
     result = CliRunner().invoke(verdicts_cli.app, arguments(collect))
-    assert f"signed round 1 with model {stage.view(TASK, 1).aggregate_digest}" in result.stdout
+    assert f"signed round 1 with model {driver.view(TASK, 1).aggregate_digest}" in result.stdout
     monkeypatch.setenv("FILE", str(file))
     assert bash(by_hand) == 0
     file.write_text(file.read_text().replace("task: 1", "task: 2"))

@@ -24,7 +24,7 @@ _MINED_TIMEOUT_S = 30.0
 _SIGNATURE_BYTES = 65
 
 
-class Answer(IntEnum):
+class WalletBehaviour(IntEnum):
     """How a wallet answers, as in ``ContractSigner.sol``."""
 
     HONEST = 0
@@ -35,13 +35,13 @@ class Answer(IntEnum):
     OTHER_WORD = 5
 
 
-HOSTILE = (Answer.BURN, Answer.REVERT, Answer.SHORT, Answer.OTHER_WORD)
+HOSTILE = (WalletBehaviour.BURN, WalletBehaviour.REVERT, WalletBehaviour.SHORT, WalletBehaviour.OTHER_WORD)
 
 
-def deploy_wallet(anvil: Anvil, owner: str, answer: Answer = Answer.HONEST) -> str:
+def deploy_wallet(anvil: Anvil, owner: str, behaviour: WalletBehaviour = WalletBehaviour.HONEST) -> str:
     """The address of a new wallet, for which its owner's key signs. The chain must make blocks by itself."""
     account = anvil.rpc("eth_accounts")[0]
-    data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(answer)]).hex()
+    data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(behaviour)]).hex()
     sent = anvil.rpc("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
     deadline_s = time.monotonic() + _MINED_TIMEOUT_S
     while (receipt := anvil.rpc("eth_getTransactionReceipt", sent)) is None:
@@ -51,7 +51,7 @@ def deploy_wallet(anvil: Anvil, owner: str, answer: Answer = Answer.HONEST) -> s
     return str(to_checksum_address(receipt["contractAddress"]))
 
 
-def account_that_signed(digest: str, signature: str) -> str | None:
+def recover_account(digest: str, signature: str) -> str | None:
     """Whose key signed those 32 bytes; None where the signature is no key's."""
     raw = bytes.fromhex(signature[2:])
     if len(raw) != _SIGNATURE_BYTES:
@@ -81,9 +81,9 @@ def _creation_code() -> str:
         timeout=120,
         check=True,
     )
-    answer = json.loads(compiled.stdout)
-    assert "contracts" in answer, answer
-    return str(answer["contracts"][_SOURCE]["OwnedWallet"]["evm"]["bytecode"]["object"])
+    behaviour = json.loads(compiled.stdout)
+    assert "contracts" in behaviour, behaviour
+    return str(behaviour["contracts"][_SOURCE]["OwnedWallet"]["evm"]["bytecode"]["object"])
 
 
 def _sources() -> dict[str, str]:

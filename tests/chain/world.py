@@ -137,7 +137,7 @@ def default_adapter(node: str, round_number: int) -> bytes:
     return MANIFEST.encode(tensors)
 
 
-def usual_score(voter: str, proposer: str) -> int:
+def default_score(voter: str, proposer: str) -> int:
     """A voter's usual score of a proposal: a small improvement."""
     return 10_000 + int.from_bytes(keccak(text=voter + proposer)[:2], "big")
 
@@ -390,7 +390,7 @@ class World:
                 round=number,
                 context=view.context,
                 scores_micronats=tuple(
-                    script.scores.get((voter, p.node), usual_score(voter, p.node)) for p in view.proposals
+                    script.scores.get((voter, p.node), default_score(voter, p.node)) for p in view.proposals
                 ),
                 salt="0x" + keccak(text=f"salt of {voter} in {task}/{number}").hex(),
             )

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.faults.snapshot import Scene, opened_scene
+from tests.faults.snapshot import Snapshot, initial_snapshot
 
 
 @pytest.fixture(scope="session")
-def opened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def initial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
     """Nodes and task are ready; nobody approved the task yet."""
-    with opened_scene(tmp_path_factory.mktemp("surroundings"), None) as scene:
-        yield scene
+    with initial_snapshot(tmp_path_factory.mktemp("surroundings"), None) as snapshot:
+        yield snapshot

@@ -7,7 +7,7 @@ from unittest import mock
 from deploy.demo.cli import app
 from deploy.demo.run import DemoHub
 from deploy.demo.services import HubAddresses
-from tests.chain.provider import AWKWARD, running_provider
+from tests.chain.provider import MANY_QUIRKS, running_provider
 
 _verify_arguments = DemoHub.verify_arguments
 
@@ -21,7 +21,7 @@ def _verify_through_the_hub(hub: DemoHub, task: int) -> list[str]:
 if __name__ == "__main__":
     chain_url = HubAddresses.rpc_url.fget  # type: ignore[attr-defined]
     with ExitStack() as stack:
-        start_provider = cache(lambda url: stack.enter_context(running_provider(url, AWKWARD)))
+        start_provider = cache(lambda url: stack.enter_context(running_provider(url, MANY_QUIRKS)))
         behind = property(lambda hub: start_provider(chain_url(hub)).url)
         stack.enter_context(mock.patch.object(HubAddresses, "rpc_url", behind))
         stack.enter_context(mock.patch.object(DemoHub, "verify_arguments", _verify_through_the_hub))

@@ -9,68 +9,68 @@ from collegium.chain.provider_check import check_provider
 from collegium.verify import verify_task
 from collegium.verify.artifact_source import FolderSource
 from contracts.protocol.phase import Phase
-from tests.chain.provider import AWKWARD, KEY, Habits, running_provider
+from tests.chain.provider import KEY, MANY_QUIRKS, Quirks, running_provider
 from tests.compatibility.hardhat_node import hardhat_chain
 from tests.faults.hub import TASK, eventually
-from tests.faults.snapshot import Scene, opened_scene
+from tests.faults.snapshot import Snapshot, initial_snapshot
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 PROVIDERS = {
-    "ranges, small batches, no tip, no pending, no hashes, system logs, quota, key": AWKWARD,
-    "no base fee, no batches": Habits(
-        base_fee="none", max_in_a_batch=0, reverts_as="besu", system_log="last", long_extra_data=True
+    "ranges, small batches, no tip, no pending, no hashes, system logs, quota, key": MANY_QUIRKS,
+    "no base fee, no batches": Quirks(
+        base_fee="none", max_batch_size=0, reverts_as="besu", system_log="last", long_extra_data=True
     ),
-    "a base fee of zero, reverts without data": Habits(
+    "a base fee of zero, reverts without data": Quirks(
         base_fee="zero", reverts_as="without data", block_hash_filter="ignored", system_log="first"
     ),
 }
 
 
-def play_a_round(scene: Scene, url: str) -> None:
+def play_a_round(snapshot: Snapshot, url: str) -> None:
     # The chain's node itself is the second endpoint of the verifier, which holds the two against each other.
-    with scene.case("a provider", rpc_url=url) as hub:
+    with snapshot.case("a provider", rpc_url=url) as hub:
         findings = check_provider(url, hub.deployment, for_hub=True)
         assert [each for each in findings if each.status == "failed"] == []
         hub.start_worker()
         hub.play_to_the_end()
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
         node = JsonRpcChainView(url, hub.deployment)
         assert node.round(TASK, 1).phase is Phase.FINAL
         assert node.approved_policy_digest(TASK, hub.networks[0].address)
         with pytest.raises(NodeRefusalError, match="no task 2"):
             node.task(2)
         store = FolderSource(hub.settings.artifact_folder)
-        verdict = verify_task([url, scene.chain.anvil.rpc_url], store, hub.deployment, TASK)
+        verdict = verify_task([url, snapshot.chain.anvil.rpc_url], store, hub.deployment, TASK)
         assert verdict.ok, verdict.wrong
         assert KEY not in (hub.folder / "worker.log").read_text() + verdict.model_dump_json()
 
 
 @pytest.mark.parametrize("quirks", PROVIDERS.values(), ids=PROVIDERS)
-def test_a_round_behind_a_provider(opened: Scene, habits: Habits) -> None:
-    with running_provider(opened.chain.anvil.rpc_url, habits) as provider:
-        play_a_round(opened, provider.url)
+def test_a_round_behind_a_provider(initial: Snapshot, quirks: Quirks) -> None:
+    with running_provider(initial.chain.anvil.rpc_url, quirks) as provider:
+        play_a_round(initial, provider.url)
 
 
 def test_a_round_on_hardhats_node(tmp_path: Path) -> None:
-    with opened_scene(tmp_path, None, hardhat_chain) as scene:
-        url = scene.chain.anvil.rpc_url
-        play_a_round(scene, url)
-        with scene.case("Hardhat") as hub:
+    with initial_snapshot(tmp_path, None, hardhat_chain) as snapshot:
+        url = snapshot.chain.anvil.rpc_url
+        play_a_round(snapshot, url)
+        with snapshot.case("Hardhat") as hub:
             assert {each.status for each in check_provider(url, hub.deployment, for_hub=True)} == {"ok"}
 
 
-def test_a_quota_that_is_used_up_is_named_and_the_round_goes_on_after_it(opened: Scene) -> None:
-    used_up = Habits(requests_a_second=0, retry_after=None, wants_key=True)
+def test_a_quota_that_is_used_up_is_named_and_the_round_goes_on_after_it(initial: Snapshot) -> None:
+    used_up = Quirks(requests_per_second=0, retry_after=None, requires_key=True)
     with (
-        running_provider(opened.chain.anvil.rpc_url, used_up) as provider,
-        opened.case("a quota", rpc_url=provider.url) as hub,
+        running_provider(initial.chain.anvil.rpc_url, used_up) as provider,
+        initial.case("a quota", rpc_url=provider.url) as hub,
     ):
         hub.start_worker()
         eventually(lambda: "the quota of the first RPC endpoint is used up" in hub.api.get("/readyz").text)
         log = hub.folder / "worker.log"
         eventually(lambda: "the quota of the RPC endpoint at 127.0.0.1" in log.read_text())
         assert KEY not in log.read_text() + hub.api.get("/readyz").text
-        provider.habits = replace(used_up, requests_a_second=10_000)
+        provider.quirks = replace(used_up, requests_per_second=10_000)
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)

@@ -11,9 +11,9 @@ import pytest
 
 from collegium.chain.provider_check import check_provider
 from collegium.system.clock import SystemClock
-from tests.chain.provider import Habits, running_provider
+from tests.chain.provider import Quirks, running_provider
 from tests.faults.hub import TASK, eventually
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 from tests.integration.deploy.hub.test_proxy import activated, calling, register
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig
@@ -27,11 +27,11 @@ SLACK_S = 30
 
 @pytest.mark.parametrize("ahead_s", [-3_600, -200, 200, 3_600])
 def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
-    opened: Scene, ahead_s: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    initial: Snapshot, ahead_s: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with opened.case("a node's clock") as hub:
-        url, true_time = opened.chain.anvil.rpc_url, time.time
-        opened.chain.rpc("evm_mine", int(true_time()) + 1)
+    with initial.case("a node's clock") as hub:
+        url, true_time = initial.chain.anvil.rpc_url, time.time
+        initial.chain.rpc("evm_mine", int(true_time()) + 1)
         monkeypatch.setattr(time, "time", lambda: true_time() + ahead_s)
         chain = JsonRpcChainView(url, hub.deployment)
         checks = NodeChecks(hub.networks[0].address, chain, SystemClock())
@@ -43,29 +43,29 @@ def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
             checks.require_in_time(replace(facts, deadline_unix_s=int(true_time()) - SLACK_S))
         (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
     assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")
-    for said in (clock.message, caplog.text):
-        assert f"the clock of {socket.gethostname()} is" in said
-        assert f"s {'ahead of' if ahead_s > 0 else 'behind'} that of the chain" in said
+    for output in (clock.message, caplog.text):
+        assert f"the clock of {socket.gethostname()} is" in output
+        assert f"s {'ahead of' if ahead_s > 0 else 'behind'} that of the chain" in output
 
 
 @pytest.mark.parametrize("ahead_s", [-3_600, 3_600])
-def test_a_providers_wrong_clock_is_not_taken_for_the_chains(opened: Scene, ahead_s: int) -> None:
+def test_a_providers_wrong_clock_is_not_taken_for_the_chains(initial: Snapshot, ahead_s: int) -> None:
     with (
-        opened.case("a provider's clock") as hub,
-        running_provider(opened.chain.anvil.rpc_url, Habits(clock_ahead_s=ahead_s)) as provider,
+        initial.case("a provider's clock") as hub,
+        running_provider(initial.chain.anvil.rpc_url, Quirks(clock_ahead_s=ahead_s)) as provider,
     ):
-        opened.chain.rpc("evm_mine", int(time.time()) + 1)
+        initial.chain.rpc("evm_mine", int(time.time()) + 1)
         assert abs(JsonRpcChainView(provider.url, hub.deployment).clock_ahead_s()) < SLACK_S
 
 
-def test_a_hub_behind_the_chain_says_so_and_plays_the_round(opened: Scene) -> None:
-    with opened.case("a hub's clock") as hub:
-        opened.chain.rpc("evm_mine", int(time.time()) + 3_600)
+def test_a_hub_behind_the_chain_says_so_and_plays_the_round(initial: Snapshot) -> None:
+    with initial.case("a hub's clock") as hub:
+        initial.chain.rpc("evm_mine", int(time.time()) + 3_600)
         hub.start_worker()
         log = hub.folder / "worker.log"
         eventually(lambda: log.exists() and "s behind that of the chain" in log.read_text())
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 @pytest.fixture(scope="module")
@@ -83,12 +83,12 @@ def test_the_superlink_lets_a_node_be_minutes_off_and_names_it(
         off = timedelta(seconds=direction * off_s)
         monkeypatch.setattr("flwr.supernode.node_auth_http_interceptor.now", lambda: datetime.now(UTC) + off)
 
-    key, words = register(rig, tmp_path_factory.mktemp("node")), "ahead of" if direction > 0 else "behind"
+    key, fragment = register(rig, tmp_path_factory.mktemp("node")), "ahead of" if direction > 0 else "behind"
     with calling(rig, key) as client:
         set_clock(600)
         with pytest.raises(httpx.HTTPStatusError) as refusal:
             activated(client, key)
-        assert f"s {words} that of the hub" in refusal.value.response.text
+        assert f"s {fragment} that of the hub" in refusal.value.response.text
         set_clock(240)
         node = activated(client, key)
     assert f"the clock of node {node.node_id} is" in rig.log_of(SUPERLINK)

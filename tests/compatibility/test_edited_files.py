@@ -68,20 +68,20 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path: Path, name: str) 
     file.write_text(text + "ü", "cp1252")
     with pytest.raises(REFUSALS) as refusal:
         read(file)
-    words = refusal.value.detail if isinstance(refusal.value, PolicyRefusalError) else str(refusal.value)
-    assert str(file) in words
-    assert "save it as UTF-8" in words
+    fragment = refusal.value.detail if isinstance(refusal.value, PolicyRefusalError) else str(refusal.value)
+    assert str(file) in fragment
+    assert "save it as UTF-8" in fragment
 
 
 def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
     file = tmp_path / "hospital.toml"
-    for line, words in (
+    for line, fragment in (
         ("threads = four", r"line \d+"),
         ("thread = 4", "thread: Extra"),
         ("threads = 0", "threads"),
     ):
         file.write_text(f"{render_settings(HOSPITAL)}{line}\n")
-        with pytest.raises(InvalidInputError, match=words):
+        with pytest.raises(InvalidInputError, match=fragment):
             HospitalSettings.read(file)
 
 

@@ -34,7 +34,7 @@ from tests.support.local_world import COMMAND, draft, write_records
 from tests.support.orchestrator_server import serving
 from tier_local.training.model_cache import resolve_source
 
-PATIENCE_S = 400.0
+TIMEOUT_S = 400.0
 pytestmark = pytest.mark.timeout(2400)
 
 
@@ -53,13 +53,13 @@ class Consortium:
         secret = self.hub.request("POST", "/v1/enrolments/invites", {"network": network, "group": 9}).json()[
             "secret"
         ]
-        letter = Invite.without_secret(
+        invite = Invite.without_secret(
             network, self.url, self.rig.tls[0].read_text(), self.hub.world.deployment
         )
-        file.write_text(letter.to_json_with_secret(secret), encoding="utf-16", newline="\r\n")
+        file.write_text(invite.to_json_with_secret(secret), encoding="utf-16", newline="\r\n")
         return file
 
-    def carry_out(self, digest: str) -> GovernanceActionResponse:
+    def execute_action(self, digest: str) -> GovernanceActionResponse:
         file = GovernanceActionResponse.model_validate(
             self.hub.request("GET", f"/v1/governance-actions/{digest}").json()
         ).file
@@ -72,7 +72,7 @@ class Consortium:
     def admit(self, enrolment: int) -> dict[str, str]:
         """The statement of the node that is admitted now."""
         approval = self.hub.request("POST", f"/v1/enrolments/{enrolment}/approval").json()
-        self.carry_out(approval["action"])
+        self.execute_action(approval["action"])
         statement: dict[str, str] = approval["enrolment"]["statement"]
         return statement
 
@@ -108,32 +108,32 @@ class Terminal:
     def of(self, settings: Path) -> "Terminal":
         return replace(self, environment={"COLLEGIUM_CONFIG": str(settings)})
 
-    def run(self, *words: object, exit_code: int = 0) -> "subprocess.CompletedProcess[str]":
+    def run(self, *arguments: object, exit_code: int = 0) -> "subprocess.CompletedProcess[str]":
         done = subprocess.run(
-            [*self.prefix, *map(str, words)],
+            [*self.prefix, *map(str, arguments)],
             env=os.environ | self.environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=PATIENCE_S,
+            timeout=TIMEOUT_S,
             check=False,
         )
         assert done.returncode == exit_code, done.stdout + done.stderr
         assert "Traceback" not in done.stderr
         return done
 
-    def says(self, *words: object, exit_code: int = 0) -> str:
-        done = self.run(BINARIES / "collegium", *words, exit_code=exit_code)
+    def collegium(self, *arguments: object, exit_code: int = 0) -> str:
+        done = self.run(BINARIES / "collegium", *arguments, exit_code=exit_code)
         print(done.stdout + done.stderr)  # noqa: T201 # shown when a test fails
         return done.stdout + done.stderr
 
-    def data(self, *words: object) -> Any:
-        return json.loads(self.run(BINARIES / "collegium", *words, "--json").stdout)["data"]
+    def data(self, *arguments: object) -> Any:
+        return json.loads(self.run(BINARIES / "collegium", *arguments, "--json").stdout)["data"]
 
-    def start(self, *words: object) -> psutil.Popen:
-        with (self.logs / f"{words[0]}.log").open("ab") as log:
+    def start(self, *arguments: object) -> psutil.Popen:
+        with (self.logs / f"{arguments[0]}.log").open("ab") as log:
             process = psutil.Popen(
-                [*self.prefix, str(BINARIES / "collegium"), *map(str, words)],
+                [*self.prefix, str(BINARIES / "collegium"), *map(str, arguments)],
                 env=os.environ | self.environment,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -159,7 +159,7 @@ def files_in(folder: Path) -> dict[Path, tuple[bytes, int]]:
     }
 
 
-def parts_of(node: psutil.Process, word: str) -> list[psutil.Process]:
+def find_children(node: psutil.Process, word: str) -> list[psutil.Process]:
     found = []
     for child in node.children(recursive=True):
         with suppress(psutil.NoSuchProcess):
@@ -176,7 +176,7 @@ def are_gone(processes: Sequence[psutil.Process]) -> bool:
     return not any(map(lives, processes))
 
 
-def is_let_in(terminal: Terminal, node: Path) -> bool:
+def is_connected(terminal: Terminal, node: Path) -> bool:
     log = node / "federation" / "server" / "run" / "log.txt"
     return "New client nord@" in terminal.run("sh", "-c", 'cat "$0" || true', log).stdout
 
@@ -184,11 +184,11 @@ def is_let_in(terminal: Terminal, node: Path) -> bool:
 def require_hardened(units: Sequence[Path]) -> None:
     assert units
     for unit in units:
-        for question in (("verify",), ("security", "--offline=true", "--threshold=25")):
-            said = subprocess.run(
-                ["systemd-analyze", *question, unit], capture_output=True, text=True, check=False
+        for arguments in (("verify",), ("security", "--offline=true", "--threshold=25")):
+            output = subprocess.run(
+                ["systemd-analyze", *arguments, unit], capture_output=True, text=True, check=False
             )
-            assert (said.returncode, said.stderr) == (0, ""), said.stdout
+            assert (output.returncode, output.stderr) == (0, ""), output.stdout
 
 
 def test_from_an_invite_to_a_round_in_folders_that_were_carried(
@@ -198,21 +198,21 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     invite = consortium.invite("Aurora Nord-1", tmp_path / "invite")
     init = ("node", "init", "--invite", invite, "--folder", made_at / "node", "--site", "nord")
     init += ("--server-host", "localhost", "--server-port", free_port(), "--supernode-port", free_port())
-    assert "--rpc-url is missing" in terminal.says(*init, exit_code=2)
+    assert "--rpc-url is missing" in terminal.collegium(*init, exit_code=2)
     init += ("--rpc-url", consortium.hub.world.anvil.rpc_url)
     killed = terminal.start(*init)
-    until((made_at / "node" / "federation" / "server").exists, PATIENCE_S, "init to be half done")
+    until((made_at / "node" / "federation" / "server").exists, TIMEOUT_S, "init to be half done")
     for process in (killed, *killed.children()):
         process.kill()
     killed.wait()
-    said = terminal.says(*init)
-    assert all(address in said for address in (consortium.hub.world.deployment.council, *MEMBERS))
+    output = terminal.collegium(*init)
+    assert all(address in output for address in (consortium.hub.world.deployment.council, *MEMBERS))
     before = files_in(made_at)
     node = terminal.data("node", "init", "--folder", made_at / "node")
     assert files_in(made_at) == before
 
     write_records(made_at / "site" / "Befunde ä" / "train.jsonl", 24, random.Random(1))
-    asked = terminal.data(
+    site_request = terminal.data(
         *("hospital", "init", "--folder", made_at / "site", "--name", "nord", "--network", "Aurora Nord-1"),
         *(
             "--ca-fingerprint",
@@ -228,34 +228,36 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
         "certify",
         "nord",
         "--request",
-        asked["request"],
+        site_request["request"],
         "--fingerprint",
-        asked["fingerprint"],
+        site_request["fingerprint"],
     )
-    shutil.move(terminal.of(made_at / "node").data(*certify)["signed_file"], asked["signed_file"])
+    shutil.move(terminal.of(made_at / "node").data(*certify)["signed_file"], site_request["signed_file"])
 
     made_at.rename(carried)
     at_node, at_site = terminal.of(carried / "node"), terminal.of(carried / "site" / "hospital.toml")
-    said = at_node.says("node", "doctor")
-    assert all(f"note   {name}" in said for name in ("node", "admission", "Flower", "certificate of the hub"))
+    output = at_node.collegium("node", "doctor")
+    assert all(
+        f"note   {name}" in output for name in ("node", "admission", "Flower", "certificate of the hub")
+    )
     statement = consortium.admit(node["enrolment"])
-    assert "FAILED Flower" in at_node.says("node", "doctor", exit_code=1)
+    assert "FAILED Flower" in at_node.collegium("node", "doctor", exit_code=1)
     register_node(consortium.rig.client_home, statement["node"], statement["flower_key"])
     running = at_node.start("node", "start")
 
     # The policy names the folder where the records were, and none are held out.
-    said = at_site.says("hospital", "doctor", exit_code=1)
-    assert "FAILED policy" in said
-    assert "FAILED records for voting" in said
+    output = at_site.collegium("hospital", "doctor", exit_code=1)
+    assert "FAILED policy" in output
+    assert "FAILED records for voting" in output
     policy = carried / "site" / "policy" / "policy.json"
     policy.write_text(policy.read_text().replace(str(made_at), str(carried)), "utf-8-sig", newline="\r\n")
     shutil.copy(
         carried / "site" / "Befunde ä" / "train.jsonl", carried / "site" / "Befunde ä" / "heldout.jsonl"
     )
     at_site.start("hospital", "start")
-    until(lambda: is_let_in(terminal, carried / "node"), PATIENCE_S, "the hospital")
-    until(lambda: "SuperNode ID" in (tmp_path / "node.log").read_text(), PATIENCE_S, "the SuperLink")
-    assert "already running" in at_node.says("node", "start", exit_code=2)
+    until(lambda: is_connected(terminal, carried / "node"), TIMEOUT_S, "the hospital")
+    until(lambda: "SuperNode ID" in (tmp_path / "node.log").read_text(), TIMEOUT_S, "the SuperLink")
+    assert "already running" in at_node.collegium("node", "start", exit_code=2)
 
     random_llama.write(tmp_path / "random-llama")
     resolve_source(str(tmp_path / "random-llama"), tmp_path / "models")
@@ -266,17 +268,17 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
         *("--folder", tmp_path / "task", "--token-file", tmp_path / "token"),
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
-    approve = ("node", "approve", "--task", consortium.carry_out(action["action"]).task, "--yes")
-    assert "FAILED nord: training and voting: policy rule tasks" in at_node.says(*approve, exit_code=3)
-    at_site.says("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
+    approve = ("node", "approve", "--task", consortium.execute_action(action["action"]).task, "--yes")
+    assert "FAILED nord: training and voting: policy rule tasks" in at_node.collegium(*approve, exit_code=3)
+    at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
-    at_site.says("hospital", "approve", offered["digest"], "--yes")
-    said = at_node.says(*approve, exit_code=3)
-    assert "FAILED nord: training and voting: the base model is missing" in said
-    assert "fetch-model --path FOLDER" in at_site.says("hospital", "doctor", exit_code=1)
-    at_site.says("hospital", "fetch-model", "--path", tmp_path / "random-llama")
-    assert "ok     trial round" in at_site.says("hospital", "doctor")
-    assert "ok     nord: ready" in at_node.says(*approve)
+    at_site.collegium("hospital", "approve", offered["digest"], "--yes")
+    output = at_node.collegium(*approve, exit_code=3)
+    assert "FAILED nord: training and voting: the base model is missing" in output
+    assert "fetch-model --path FOLDER" in at_site.collegium("hospital", "doctor", exit_code=1)
+    at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama")
+    assert "ok     trial round" in at_site.collegium("hospital", "doctor")
+    assert "ok     nord: ready" in at_node.collegium(*approve)
 
     # What passes, works.
     terminal.run(
@@ -289,16 +291,20 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
             assert not any("libtorch" in each.path for each in process.memory_maps()), process.cmdline()
 
     for word in ("signer", "serve"):
-        (old,) = parts_of(running, word)
+        (old,) = find_children(running, word)
         old.kill()
-        until(lambda old=old, word=word: set(parts_of(running, word)) - {old}, PATIENCE_S, f"a new {word}")
-    until(lambda: parts_of(running, "tier_local.nvflare_patches.filtered_process"), PATIENCE_S, "the server")
+        until(
+            lambda old=old, word=word: set(find_children(running, word)) - {old}, TIMEOUT_S, f"a new {word}"
+        )
+    until(
+        lambda: find_children(running, "tier_local.nvflare_patches.filtered_process"), TIMEOUT_S, "the server"
+    )
     everything = running.children(recursive=True)
     running.kill()
-    until(lambda: are_gone(everything), PATIENCE_S, "all processes of the node to end")
+    until(lambda: are_gone(everything), TIMEOUT_S, "all processes of the node to end")
 
     shutil.rmtree(carried / "node" / "systemd")
-    terminal.says("node", "init", "--folder", carried / "node")
+    terminal.collegium("node", "init", "--folder", carried / "node")
     require_hardened(sorted((carried / "node" / "systemd").iterdir()))
 
 
@@ -329,14 +335,14 @@ def machine(terminal: Terminal) -> Iterator[Terminal]:
 def test_root_gives_each_part_a_user_of_its_own(
     consortium: Consortium, machine: Terminal, tmp_path: Path
 ) -> None:
-    assert "run `collegium node init`" in machine.says("node", "doctor", exit_code=2)
+    assert "run `collegium node init`" in machine.collegium("node", "doctor", exit_code=2)
     node = machine.data(
         *("node", "init", "--invite", consortium.invite("boreas", tmp_path / "invite"), "--site", "nord"),
         *("--rpc-url", consortium.hub.world.anvil.rpc_url, "--server-host", "localhost"),
         *("--server-port", free_port(), "--supernode-port", free_port()),
     )
     records = "/var/lib/records"
-    asked = machine.data(
+    site_request = machine.data(
         *(
             "hospital",
             "init",
@@ -349,19 +355,19 @@ def test_root_gives_each_part_a_user_of_its_own(
         ),
         *("--data-folder", records),
     )
-    machine.run("cp", asked["request"], tmp_path / "request.zip")
+    machine.run("cp", site_request["request"], tmp_path / "request.zip")
     certify = ("node", "certify", "nord", "--request", tmp_path / "request.zip")
     machine.run(
         "cp",
-        machine.data(*certify, "--fingerprint", asked["fingerprint"])["signed_file"],
-        asked["signed_file"],
+        machine.data(*certify, "--fingerprint", site_request["fingerprint"])["signed_file"],
+        site_request["signed_file"],
     )
-    assert "the site's user cannot read it" in machine.says("hospital", "start", exit_code=2)
+    assert "the site's user cannot read it" in machine.collegium("hospital", "start", exit_code=2)
     files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
     machine.run("sh", "-c", files, records)
-    assert "may now read" not in machine.says("hospital", "init")
-    assert "may now read" in machine.says("hospital", "init", "--data-folder", records)
-    assert "may now read" not in machine.says("hospital", "init", "--data-folder", records)
+    assert "may now read" not in machine.collegium("hospital", "init")
+    assert "may now read" in machine.collegium("hospital", "init", "--data-folder", records)
+    assert "may now read" not in machine.collegium("hospital", "init", "--data-folder", records)
     for name, exit_code in (("train.jsonl", 0), ("names.csv", 1), ("heldout.jsonl", 1)):
         machine.run(
             "runuser", "-u", "collegium-hospital", "--", "cat", f"{records}/{name}", exit_code=exit_code
@@ -369,24 +375,28 @@ def test_root_gives_each_part_a_user_of_its_own(
     home = Path(node["config"]).parent
     server_key = home / "federation" / "server" / "startup" / "server.key"
     old_key = machine.run("cat", server_key).stdout
-    machine.says("node", "renew")
+    machine.collegium("node", "renew")
     assert machine.run("cat", server_key).stdout != old_key
 
     running, site = machine.start("node", "start"), machine.start("hospital", "start")
-    until(lambda: is_let_in(machine, home), PATIENCE_S, "the hospital")
-    until(lambda: parts_of(running, "signer"), PATIENCE_S, "the signer")
-    said = machine.says("node", "doctor")
-    assert "ok     node: running" in said
-    assert "ok     hospitals: all are connected: nord" in said
+    until(lambda: is_connected(machine, home), TIMEOUT_S, "the hospital")
+    until(lambda: find_children(running, "signer"), TIMEOUT_S, "the signer")
+    output = machine.collegium("node", "doctor")
+    assert "ok     node: running" in output
+    assert "ok     hospitals: all are connected: nord" in output
     nvflare = "tier_local.nvflare_patches.filtered_process"
-    parts = (*parts_of(running, "signer"), *parts_of(running, nvflare), *parts_of(site, nvflare))
+    parts = (
+        *find_children(running, "signer"),
+        *find_children(running, nvflare),
+        *find_children(site, nvflare),
+    )
     users = ("collegium-node", "collegium-server", "collegium-hospital")
     assert [part.uids().effective for part in parts] == [
         int(machine.run("id", "-u", user).stdout) for user in users
     ]
     for user, secret in (("collegium-server", home / "node.key"), ("collegium-node", server_key)):
         machine.run("runuser", "-u", user, "--", "cat", secret, exit_code=1)
-    assert machine.run("find", home, Path(asked["config"]).parent, "-user", "root").stdout == ""
+    assert machine.run("find", home, Path(site_request["config"]).parent, "-user", "root").stdout == ""
     machine.run("runuser", "-u", "collegium-server", "--", "ls", home / "state", exit_code=2)
     machine.run("sh", "-c", f"cp /etc/systemd/system/collegium-*.service {shlex.quote(str(tmp_path))}")
     units = sorted(tmp_path.glob("*.service"))
@@ -396,4 +406,4 @@ def test_root_gives_each_part_a_user_of_its_own(
     everything = running.children(recursive=True)
     running.send_signal(signal.SIGTERM)
     assert running.wait(60) == 0
-    until(lambda: are_gone(everything), PATIENCE_S, "all processes of the node to end")
+    until(lambda: are_gone(everything), TIMEOUT_S, "all processes of the node to end")

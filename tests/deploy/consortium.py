@@ -81,10 +81,10 @@ class Consortium:
 
         def is_ready() -> bool:
             try:
-                answer = self.request("GET", "/readyz")
+                response = self.request("GET", "/readyz")
             except httpx.TransportError:
                 return False
-            return answer.is_success and not answer.json()["warnings"] and self._listens(8000)
+            return response.is_success and not response.json()["warnings"] and self._listens(8000)
 
         try:
             until(is_ready, WAIT_S, "the hub")
@@ -93,7 +93,7 @@ class Consortium:
                 self.hub.attempt("tail -n 20 /var/log/collegium*; collegium hub doctor")[1]
             ) from error
 
-    def let_members_in(self) -> None:
+    def invite_members(self) -> None:
         """Give two members their folders."""
         for member in MEMBERS[:2]:
             self.hub.run(self.page["let people in"], HOME=f"/root/{member}")
@@ -120,16 +120,16 @@ def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterato
     names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
         NetworkHosts.create("chain", *names) as hosts,
-        machines(folder, hosts, names, ["chain"]) as made,
+        machines(folder, hosts, names, ["chain"]) as created,
         _chain(folder, hosts) as chain,
     ):
-        whole = Consortium(page, hosts, made, chain)
-        for machine in made.values():
+        deployed = Consortium(page, hosts, created, chain)
+        for machine in created.values():
             machine.variables["RPC_URL"] = "https://chain.example.org"
-        shutil.copy(folder / CERTIFICATE, whole.hub.file("/usr/local/share/ca-certificates/chain.crt"))
-        whole.hub.run("update-ca-certificates")
-        _found(whole, settings)
-        yield whole
+        shutil.copy(folder / CERTIFICATE, deployed.hub.file("/usr/local/share/ca-certificates/chain.crt"))
+        deployed.hub.run("update-ca-certificates")
+        _set_up_hub(deployed, settings)
+        yield deployed
 
 
 @contextmanager
@@ -148,8 +148,8 @@ def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
             each.wait()
 
 
-def _found(whole: Consortium, settings: dict[str, object]) -> None:
-    page, hub, council = whole.page, whole.hub, whole.machines["council"]
+def _set_up_hub(deployed: Consortium, settings: dict[str, object]) -> None:
+    page, hub, council = deployed.page, deployed.hub, deployed.machines["council"]
     council.run(page["member installs"], online=True)
     for member in MEMBERS:
         (hub.variables[member],) = re.findall(
@@ -158,15 +158,15 @@ def _found(whole: Consortium, settings: dict[str, object]) -> None:
     hub.run(page["prepare"], online=True)
     hub.run(page["database"])
     hub.run(page["install"], online=True)
-    code, said = hub.attempt(page["init"])
-    unpaid = re.search(rf"pay ({_ADDRESS}) at least", said)
-    assert code == 1, said
-    assert unpaid, said
-    whole.pay(unpaid[1])
+    code, output = hub.attempt(page["init"])
+    unpaid = re.search(rf"pay ({_ADDRESS}) at least", output)
+    assert code == 1, output
+    assert unpaid, output
+    deployed.pay(unpaid[1])
     hub.run(page["init"])
     for name, value in settings.items():
         hub.run(f"echo {shlex.quote(f'{name} = {json.dumps(value)}')} >> /etc/collegium/hub.toml")
     hub.run(page["doctor"])
     hub.run(page["start"])
-    whole.wait_until_ready()
-    whole.let_members_in()
+    deployed.wait_until_ready()
+    deployed.invite_members()

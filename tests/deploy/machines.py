@@ -71,15 +71,15 @@ class Machine:
     ) -> tuple[int, str]:
         """The exit code of commands, and all that they said."""
         process = self.start(commands, online=online, **variables)
-        said, _ = process.communicate(typed, timeout=STEP_S)
-        assert "Traceback" not in said, said
-        return process.returncode, said
+        output, _ = process.communicate(typed, timeout=STEP_S)
+        assert "Traceback" not in output, output
+        return process.returncode, output
 
     def run(self, commands: str, *, typed: str = "", online: bool = False, **variables: str) -> str:
         """What commands say that all succeed."""
-        code, said = self.attempt(commands, typed=typed, online=online, **variables)
-        assert code == 0, f"{self.host.name} ended with {code}:\n{commands}\n{said}"
-        return said
+        code, output = self.attempt(commands, typed=typed, online=online, **variables)
+        assert code == 0, f"{self.host.name} ended with {code}:\n{commands}\n{output}"
+        return output
 
 
 @contextmanager

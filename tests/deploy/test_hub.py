@@ -25,25 +25,25 @@ ARTIFACT = b"an adapter"
 
 
 @pytest.fixture(scope="module")
-def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     settings = {"audit_epoch_minutes": 1, "audit_epoch_rows": 1, "confirmations": 1}
-    with consortium(tmp_path_factory.mktemp("deploy"), **settings) as made:
-        yield made
+    with consortium(tmp_path_factory.mktemp("deploy"), **settings) as created:
+        yield created
 
 
-def findings(whole: Consortium) -> dict[str, Any]:
-    checks = whole.cli_json("hub doctor")["checks"]
+def findings(deployed: Consortium) -> dict[str, Any]:
+    checks = deployed.cli_json("hub doctor")["checks"]
     assert [check for check in checks if check["state"] != "ok"] == []
     return {check["name"]: check["detail"] for check in checks}
 
 
-def registered(whole: Consortium) -> int:
-    return len(list(whole.hub.file("/var/lib/collegium/superlink/nodes").glob("[!.]*")))
+def registered(deployed: Consortium) -> int:
+    return len(list(deployed.hub.file("/var/lib/collegium/superlink/nodes").glob("[!.]*")))
 
 
-def parts(whole: Consortium) -> dict[int, str]:
+def parts(deployed: Consortium) -> dict[int, str]:
     """The processes of the hub by their ids, as this machine sees them."""
-    namespace, found = os.readlink(f"/proc/{whole.hub.first_process}/ns/pid"), {}
+    namespace, found = os.readlink(f"/proc/{deployed.hub.first_process}/ns/pid"), {}
     for process in psutil.process_iter():
         try:
             line = " ".join(process.cmdline())
@@ -55,69 +55,75 @@ def parts(whole: Consortium) -> dict[int, str]:
     return found
 
 
-def test_four_commands_make_a_hub_that_its_doctor_finds_well(whole: Consortium) -> None:
-    assert sum(len(commands_in(whole.page[step])) for step in ("install", "init", "doctor", "start")) == 4
-    assert "https://hub.example.org" in findings(whole)["address"]
-    assert "Nothing to create" in whole.hub.run(whole.page["init"])
-    assert not list(whole.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
+def test_four_commands_make_a_hub_that_its_doctor_finds_well(deployed: Consortium) -> None:
+    assert sum(len(commands_in(deployed.page[step])) for step in ("install", "init", "doctor", "start")) == 4
+    assert "https://hub.example.org" in findings(deployed)["address"]
+    assert "Nothing to create" in deployed.hub.run(deployed.page["init"])
+    assert not list(deployed.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
     for name in VENDOR_FILES:
-        assert whole.request("GET", f"/static/vendor/{name}").is_success, name
+        assert deployed.request("GET", f"/static/vendor/{name}").is_success, name
 
 
-def test_root_opens_the_database_as_the_hubs_user(whole: Consortium) -> None:
-    assert whole.cli_json("audit verify --from-database")["rows"] > 0
-    code, said = whole.hub.attempt("collegium projection rebuild --scratch /root")
-    assert (code, "--scratch" in said) == (2, True), said
-    assert whole.cli_json("projection rebuild --scratch /tmp")["block"] > 0
+def test_root_opens_the_database_as_the_hubs_user(deployed: Consortium) -> None:
+    assert deployed.cli_json("audit verify --from-database")["rows"] > 0
+    code, output = deployed.hub.attempt("collegium projection rebuild --scratch /root")
+    assert (code, "--scratch" in output) == (2, True), output
+    assert deployed.cli_json("projection rebuild --scratch /tmp")["block"] > 0
 
 
-def test_who_talks_to_strangers_reads_no_key(whole: Consortium) -> None:
+def test_who_talks_to_strangers_reads_no_key(deployed: Consortium) -> None:
     secrets = ["/etc/collegium/keys/relayer", "/etc/collegium/hub.toml", "/var/lib/collegium/tokens/admin"]
     for user in ("collegium-superlink", "collegium-proxy"):
         for file in (*secrets, "/etc/collegium/tls/ca.key"):
-            assert whole.hub.attempt(f"test -f {file} && runuser -u {user} -- test ! -r {file}")[0] == 0, file
+            assert deployed.hub.attempt(f"test -f {file} && runuser -u {user} -- test ! -r {file}")[0] == 0, (
+                file
+            )
     uids = {
         line.split(":")[0]: line.split(":")[2]
-        for line in whole.hub.file("/etc/passwd").read_text().splitlines()
+        for line in deployed.hub.file("/etc/passwd").read_text().splitlines()
     }
     users = {
         "tier_global.superlink": "collegium-superlink",
         "nginx: worker": "collegium-proxy",
         " serve": "collegium",
     }
-    for words, user in users.items():
-        found = {psutil.Process(pid).uids() for pid, line in parts(whole).items() if words in line}
-        assert found == {(int(uids[user]),) * 3}, words
+    for fragment, user in users.items():
+        found = {psutil.Process(pid).uids() for pid, line in parts(deployed).items() if fragment in line}
+        assert found == {(int(uids[user]),) * 3}, fragment
 
 
-def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(whole: Consortium) -> None:
+def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(deployed: Consortium) -> None:
     key = (
         ec.generate_private_key(ec.SECP384R1())
         .public_key()
         .public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
     )
-    domain = Deployment.parse(whole.hub.file("/etc/collegium/deployment.json").read_bytes()).registry_domain
-    secret = whole.request("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()[
-        "secret"
-    ]
+    domain = Deployment.parse(
+        deployed.hub.file("/etc/collegium/deployment.json").read_bytes()
+    ).registry_domain
+    secret = deployed.request(
+        "POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}
+    ).json()["secret"]
     body = statement(secret, domain=domain, flower_key=key.decode())
-    assert whole.request("POST", "/v1/enrolments", json=body).is_success
-    digest = whole.cli_json("enrolment approve 1")["action"]
-    assert registered(whole) == 0
-    whole.sign(digest)
-    until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
-    assert [node["node"] for node in whole.cli_json("node list")["items"]] == [ACCOUNT]
+    assert deployed.request("POST", "/v1/enrolments", json=body).is_success
+    digest = deployed.cli_json("enrolment approve 1")["action"]
+    assert registered(deployed) == 0
+    deployed.sign(digest)
+    until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
+    assert [node["node"] for node in deployed.cli_json("node list")["items"]] == [ACCOUNT]
 
 
-def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
-    hub, path = whole.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
-    assert whole.request("PUT", path, content=ARTIFACT).is_success
+def test_an_old_backup_goes_on_on_an_empty_machine(deployed: Consortium) -> None:
+    hub, path = deployed.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
+    assert deployed.request("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
-    authority = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
-    whole.sign(whole.cli_json(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
-    rows = whole.cli_json("audit verify")["rows"]
+    ca_certificate = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
+    deployed.sign(deployed.cli_json(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
+    rows = deployed.cli_json("audit verify")["rows"]
     until(
-        lambda: whole.cli_json("audit verify")["anchored_rows"] >= rows, WAIT_S, "an anchor behind the backup"
+        lambda: deployed.cli_json("audit verify")["anchored_rows"] >= rows,
+        WAIT_S,
+        "an anchor behind the backup",
     )
 
     hub.run(
@@ -127,50 +133,52 @@ def test_an_old_backup_goes_on_on_an_empty_machine(whole: Consortium) -> None:
         "runuser -u postgres -- sh -c 'dropdb collegium && createdb --owner collegium collegium'"
     )
     hub.run(BACKUP_PAGE["restore"])
-    whole.wait_until_ready()
+    deployed.wait_until_ready()
     until(
-        lambda: len(whole.request("GET", "/v1/nodes").json()["items"]) == 2, WAIT_S, "what the backup lacks"
+        lambda: len(deployed.request("GET", "/v1/nodes").json()["items"]) == 2,
+        WAIT_S,
+        "what the backup lacks",
     )
-    until(lambda: registered(whole) == 1, WAIT_S, "the Flower key")
-    assert whole.request("GET", path).content == ARTIFACT
-    assert hub.file("/etc/collegium/tls/ca.pem").read_bytes() == authority
-    code, said = hub.attempt("collegium audit verify")
-    assert code == 3, said
-    (lost,) = re.findall(rf"--accept-gap (\d+-{rows})", said)
+    until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
+    assert deployed.request("GET", path).content == ARTIFACT
+    assert hub.file("/etc/collegium/tls/ca.pem").read_bytes() == ca_certificate
+    code, output = hub.attempt("collegium audit verify")
+    assert code == 3, output
+    (lost,) = re.findall(rf"--accept-gap (\d+-{rows})", output)
     hub.run(BACKUP_PAGE["verify"], LOST=lost)
 
 
-def test_an_upgrade_loses_nothing(whole: Consortium) -> None:
+def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
     # Only npm and pip go out; the hub stays in its own network.
     for command in commands_in(BACKUP_PAGE["upgrade"]):
-        whole.hub.run(command, online=command.startswith(("npm", "/opt/collegium/bin/pip")))
-    whole.wait_until_ready()
-    assert len(list(whole.hub.file("/var/lib/collegium/backups").iterdir())) == 1
-    assert "1 nodes are registered" in findings(whole)["superlink"]
+        deployed.hub.run(command, online=command.startswith(("npm", "/opt/collegium/bin/pip")))
+    deployed.wait_until_ready()
+    assert len(list(deployed.hub.file("/var/lib/collegium/backups").iterdir())) == 1
+    assert "1 nodes are registered" in findings(deployed)["superlink"]
 
 
-def test_in_the_foreground_each_part_comes_back_and_none_is_left(whole: Consortium) -> None:
-    whole.hub.run("systemctl stop collegium-hub.target")
-    until(lambda: not parts(whole), WAIT_S, "the units' end")
-    started = whole.hub.start(
-        f"exec > /var/log/collegium-hub.log 2>&1\n{whole.page['start without systemd']}"
+def test_in_the_foreground_each_part_comes_back_and_none_is_left(deployed: Consortium) -> None:
+    deployed.hub.run("systemctl stop collegium-hub.target")
+    until(lambda: not parts(deployed), WAIT_S, "the units' end")
+    started = deployed.hub.start(
+        f"exec > /var/log/collegium-hub.log 2>&1\n{deployed.page['start without systemd']}"
     )
-    whole.wait_until_ready()
-    assert "already running" in whole.hub.attempt("collegium hub start")[1]
-    ends = (" serve", "collegium worker", "-m tier_global.superlink --port", "nginx: master")
-    before = [pid for pid, line in parts(whole).items() if any(end in line for end in ends)]
-    assert len(before) == len(ends)
+    deployed.wait_until_ready()
+    assert "already running" in deployed.hub.attempt("collegium hub start")[1]
+    markers = (" serve", "collegium worker", "-m tier_global.superlink --port", "nginx: master")
+    before = [pid for pid, line in parts(deployed).items() if any(marker in line for marker in markers)]
+    assert len(before) == len(markers)
     for pid in before:
         psutil.Process(pid).kill()
-    until(lambda: not parts(whole).keys() & before, WAIT_S, "their end")
-    whole.wait_until_ready()
-    findings(whole)
+    until(lambda: not parts(deployed).keys() & before, WAIT_S, "their end")
+    deployed.wait_until_ready()
+    findings(deployed)
 
-    (supervisor,) = (pid for pid, line in parts(whole).items() if re.match(r"/opt/.* hub start$", line))
+    (supervisor,) = (pid for pid, line in parts(deployed).items() if re.match(r"/opt/.* hub start$", line))
     psutil.Process(supervisor).kill()
-    until(lambda: not parts(whole), WAIT_S, "the end of every part")
+    until(lambda: not parts(deployed), WAIT_S, "the end of every part")
     started.communicate()
 
 
-def test_every_step_of_the_pages_was_run(whole: Consortium) -> None:
-    assert whole.page.not_run | BACKUP_PAGE.not_run == set()
+def test_every_step_of_the_pages_was_run(deployed: Consortium) -> None:
+    assert deployed.page.not_run | BACKUP_PAGE.not_run == set()

@@ -43,11 +43,11 @@ class Operator:
 
     def step(self, name: str, *, typed: str = "", **variables: str) -> str:
         """What a step says. Only the installation reaches package registries."""
-        said = []
+        output = []
         for command in commands_in(self.commands(name)):
             online = command.startswith("/opt/collegium/bin/pip")
-            said.append(self.machine.run(command, typed=typed, online=online, **variables))
-        return "".join(said)
+            output.append(self.machine.run(command, typed=typed, online=online, **variables))
+        return "".join(output)
 
     def commands(self, name: str) -> str:
         """A step with this operator's names."""
@@ -56,16 +56,16 @@ class Operator:
         return text if self.number == 1 else text.replace("hospital-1", f"hospital-{self.number}")
 
 
-def site(whole: Consortium, network: str, number: int) -> Operator:
-    return Operator(whole.machines[f"{network}{number}"], network, number)
+def site(deployed: Consortium, network: str, number: int) -> Operator:
+    return Operator(deployed.machines[f"{network}{number}"], network, number)
 
 
-def council_signs(whole: Consortium, said: str) -> None:
-    (digest,) = set(re.findall(rf"council approve ({_DIGEST})", said))
-    environment = "".join(line + "\n" for line in commands_in(whole.page["member signs"])[:3])
+def council_signs(deployed: Consortium, output: str) -> None:
+    (digest,) = set(re.findall(rf"council approve ({_DIGEST})", output))
+    environment = "".join(line + "\n" for line in commands_in(deployed.page["member signs"])[:3])
     for member in MEMBERS[:2]:
         commands = environment + PAGE["member approves"]
-        whole.machines["council"].run(commands, typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
+        deployed.machines["council"].run(commands, typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
 
 
 def prepare(operator: Operator, like: Machine | None) -> None:
@@ -77,116 +77,120 @@ def prepare(operator: Operator, like: Machine | None) -> None:
         )
 
 
-def join(whole: Consortium, folder: Path, network: str) -> str:
+def join(deployed: Consortium, folder: Path, network: str) -> str:
     """A network's node, until it is admitted; the fingerprint of its authority."""
-    hub, node = Operator(whole.hub, network), Operator(whole.machines[network], network)
-    for machine in whole.machines.values():
+    hub, node = Operator(deployed.hub, network), Operator(deployed.machines[network], network)
+    for machine in deployed.machines.values():
         with machine.file("/etc/hosts").open("a") as hosts:
             hosts.write(f"{node.machine.host.address} fl.{network}.example\n")
     hub.step("invite")
-    whole.hub.copy(f"/root/{network}.invite", node.machine)
-    prepare(node, None if network == NETWORKS[0] else whole.machines[NETWORKS[0]])
+    deployed.hub.copy(f"/root/{network}.invite", node.machine)
+    prepare(node, None if network == NETWORKS[0] else deployed.machines[NETWORKS[0]])
     shutil.copy(folder / CERTIFICATE, node.machine.file("/root/chain.pem"))
-    said = node.step("node", COLLEGIUM_CA_FILE="/root/chain.pem")
-    (heard,) = re.findall(r"(?:\d{5} ){5}\d{5}", said)
+    output = node.step("node", COLLEGIUM_CA_FILE="/root/chain.pem")
+    (check_code,) = re.findall(r"(?:\d{5} ){5}\d{5}", output)
     number = str(NETWORKS.index(network) + 1)
-    council_signs(whole, hub.step("approve the enrolment", ENROLMENT=number, CHECK=heard))
-    return fingerprint_in(said)
+    council_signs(deployed, hub.step("approve the enrolment", ENROLMENT=number, CHECK=check_code))
+    return fingerprint_in(output)
 
 
-def fingerprint_in(said: str) -> str:
-    found = re.search(r"fingerprint[^:\n]*:\s+(\S+)", said)
-    assert found, said
+def fingerprint_in(output: str) -> str:
+    found = re.search(r"fingerprint[^:\n]*:\s+(\S+)", output)
+    assert found, output
     return found[1]
 
 
-def connect(whole: Consortium, folder: Path, network: str, number: int, authority: str) -> None:
+def connect(deployed: Consortium, folder: Path, network: str, number: int, ca_fingerprint: str) -> None:
     """A hospital, until its site runs."""
-    hospital, name = site(whole, network, number), f"hospital-{number}"
-    prepare(hospital, None if (network, number) == SITES[0] else site(whole, *SITES[0]).machine)
+    hospital, name = site(deployed, network, number), f"hospital-{number}"
+    prepare(hospital, None if (network, number) == SITES[0] else site(deployed, *SITES[0]).machine)
     shutil.copytree(folder / "records" / network / name, hospital.machine.file("/srv/records"))
     random_llama.write(hospital.machine.file(MODEL))
     random_llama.write(other := hospital.machine.file(OTHER_MODEL))
     (other / "config.json").write_text((other / "config.json").read_text() + "\n")
     hospital.machine.run(f"chmod -R a+rX {MODEL} {OTHER_MODEL}; chmod -R go= /srv/records")
     model = MODEL if network == NETWORKS[0] else OTHER_MODEL
-    key = fingerprint_in(hospital.step("hospital", CA_FINGERPRINT=authority, MODEL=model))
-    node = Operator(whole.machines[network], network, number)
+    key = fingerprint_in(hospital.step("hospital", CA_FINGERPRINT=ca_fingerprint, MODEL=model))
+    node = Operator(deployed.machines[network], network, number)
     request = f"{name}.request.zip"
     hospital.machine.copy(
         f"/var/lib/collegium-hospital/kit/request/{request}", node.machine, f"/root/{request}"
     )
-    answer = re.search(r"/\S+\.signed\.zip", node.step("certify", KEY=key))
-    assert answer
-    node.machine.copy(answer[0], hospital.machine, f"/var/lib/collegium-hospital/{name}.signed.zip")
+    signed_file = re.search(r"/\S+\.signed\.zip", node.step("certify", KEY=key))
+    assert signed_file
+    node.machine.copy(signed_file[0], hospital.machine, f"/var/lib/collegium-hospital/{name}.signed.zip")
     hospital.step("hospital starts")
 
 
 @pytest.fixture(scope="module")
-def whole(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
+def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
     folder = tmp_path_factory.mktemp("networks")
     toy_data.build(1, folder / "records", NETWORKS, 2)
-    with consortium(folder, *NETWORKS, *(f"{network}{number}" for network, number in SITES)) as made:
-        authorities = {network: join(made, folder, network) for network in NETWORKS}
+    with consortium(folder, *NETWORKS, *(f"{network}{number}" for network, number in SITES)) as created:
+        ca_fingerprints = {network: join(created, folder, network) for network in NETWORKS}
         for network, number in SITES:
-            connect(made, folder, network, number, authorities[network])
-        yield made
+            connect(created, folder, network, number, ca_fingerprints[network])
+        yield created
 
 
-def execute_create_task(whole: Consortium) -> None:
+def execute_create_task(deployed: Consortium) -> None:
     """Its author works at the first hospital, with a sample of the records there."""
-    author = site(whole, *SITES[0])
+    author = site(deployed, *SITES[0])
     records = [json.loads(line) for line in author.machine.file("/srv/records/train.jsonl").open()]
     with author.machine.file(f"{SOURCES}/notes.csv").open("w", newline="") as file:
         csv.writer(file).writerows([records[0].keys(), *(record.values() for record in records)])
-    whole.hub.copy("/var/lib/collegium/tokens/admin", author.machine, "/root/token")
-    whole.hub.copy("/etc/collegium/tls/ca.pem", author.machine, "/root/ca.pem")
-    of_hub = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
-    council_signs(whole, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/ca.pem", **of_hub))
-    until(lambda: whole.request("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
+    deployed.hub.copy("/var/lib/collegium/tokens/admin", author.machine, "/root/token")
+    deployed.hub.copy("/etc/collegium/tls/ca.pem", author.machine, "/root/ca.pem")
+    hub_variables = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
+    council_signs(
+        deployed, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/ca.pem", **hub_variables)
+    )
+    until(lambda: deployed.request("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
 
 
-def approve(whole: Consortium, network: str) -> None:
-    node = Operator(whole.machines[network], network)
+def approve(deployed: Consortium, network: str) -> None:
+    node = Operator(deployed.machines[network], network)
 
     def are_connected() -> bool:
         return "hospitals: all are connected" in node.machine.attempt("collegium node doctor")[1]
 
     until(are_connected, WAIT_S, f"the hospitals of {network}")
-    code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
-    assert code == 3, said
-    assert "collegium hospital approve" in said
+    code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
+    assert code == 3, output
+    assert "collegium hospital approve" in output
     for number in (1, 2):
-        site(whole, network, number).step("hospital approves", typed="yes\n")
+        site(deployed, network, number).step("hospital approves", typed="yes\n")
     if network != NETWORKS[0]:
-        code, said = node.machine.attempt(node.commands("node approves"), typed="yes\n")
-        assert code == 3, said
-        assert "the base model is missing" in said
+        code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
+        assert code == 3, output
+        assert "the base model is missing" in output
         for number in (1, 2):
-            hospital = site(whole, network, number)
+            hospital = site(deployed, network, number)
             hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --path {MODEL}")
     node.step("node approves", typed="yes\n")
-    assert "trial round" in site(whole, network, 1).step("hospital doctor")
+    assert "trial round" in site(deployed, network, 1).step("hospital doctor")
 
 
-def test_a_task_goes_from_its_draft_to_the_adapter_at_home(whole: Consortium) -> None:
-    execute_create_task(whole)
+def test_a_task_goes_from_its_draft_to_the_adapter_at_home(deployed: Consortium) -> None:
+    execute_create_task(deployed)
     for network in NETWORKS:
-        approve(whole, network)
+        approve(deployed, network)
 
     def is_closed() -> bool:
-        return whole.request("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
+        return deployed.request("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
             "final",
             "rejected",
             "aborted",
         )
 
     until(is_closed, ROUND_S, "the first round")
-    first = whole.request("GET", "/v1/tasks/1/rounds/1").json()
+    first = deployed.request("GET", "/v1/tasks/1/rounds/1").json()
     assert (first["phase"], len(first["proposals"]), first["faults"]) == ("final", len(NETWORKS), [])
-    node = Operator(whole.machines[NETWORKS[1]], NETWORKS[1])
+    node = Operator(deployed.machines[NETWORKS[1]], NETWORKS[1])
     node.step("fetch")
-    models = {each["aggregate_digest"] for each in whole.request("GET", "/v1/tasks/1/rounds").json()["items"]}
+    models = {
+        each["aggregate_digest"] for each in deployed.request("GET", "/v1/tasks/1/rounds").json()["items"]
+    }
     assert file_digest(node.machine.file("/root/trained/adapter.safetensors")) in models
     assert not list(node.machine.file("/opt/collegium/lib").glob("*/site-packages/torch"))
 

@@ -28,9 +28,9 @@ class Chain:
     def rpc(self, method: str, *parameters: object) -> Any:
         """One JSON-RPC call."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        answer = self._client.post(self.anvil.rpc_url, json=body).json()
-        assert "error" not in answer, answer
-        return answer["result"]
+        response = self._client.post(self.anvil.rpc_url, json=body).json()
+        assert "error" not in response, response
+        return response["result"]
 
     def head(self) -> int:
         """The newest block's number."""
@@ -85,10 +85,10 @@ class Chain:
         return state
 
     def mark(self) -> str:
-        """A moment to which ``go_back`` can go."""
+        """A moment to which ``revert_to`` can go."""
         return str(self.rpc("evm_snapshot"))
 
-    def go_back(self, mark: str) -> str:
+    def revert_to(self, mark: str) -> str:
         """Undo what happened since a moment; the mark that takes the place of that one."""
         self.rpc("anvil_dropAllTransactions")
         assert self.rpc("evm_revert", mark)
@@ -96,7 +96,7 @@ class Chain:
         return self.mark()
 
 
-class MortalChain(Chain):
+class KillableChain(Chain):
     """An Anvil that can be killed and started again, on the same port, from what it had saved."""
 
     def __init__(self, folder: Path) -> None:
@@ -129,7 +129,7 @@ class MortalChain(Chain):
         """A saved state."""
         return str(self.save(self._folder))
 
-    def go_back(self, mark: str) -> str:
+    def revert_to(self, mark: str) -> str:
         """Start again from a saved state."""
         self.kill()
         self.start(Path(mark))
@@ -149,9 +149,9 @@ def snapshot_chain(folder: Path) -> Iterator[Chain]:
 
 
 @contextmanager
-def mortal_chain(folder: Path) -> Iterator[MortalChain]:
+def killable_chain(folder: Path) -> Iterator[KillableChain]:
     """A chain that can be killed."""
-    chain = MortalChain(folder)
+    chain = KillableChain(folder)
     try:
         yield chain
     finally:

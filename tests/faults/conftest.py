@@ -9,45 +9,45 @@ import pytest
 
 from tests.faults.consortium import NODES
 from tests.faults.hub import PHASES
-from tests.faults.snapshot import Scene, cases, opened_scene
+from tests.faults.snapshot import Snapshot, cases, initial_snapshot
 
 TIMEOUT_S = 900
 ON_SQLITE = pytest.mark.parametrize("initial", ["sqlite"], indirect=True)
 
 
 @pytest.fixture(scope="session")
-def opened_on(
+def initial_for(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Callable[[str], Scene]]:
+) -> Iterator[Callable[[str], Snapshot]]:
     """The beginning on a kind of database; each is made once, however the tests take turns with them."""
-    with ExitStack() as scenes:
+    with ExitStack() as stack:
 
         @cache
-        def opened_on(kind: str) -> Scene:
+        def initial_for(kind: str) -> Snapshot:
             server = request.getfixturevalue("postgresql") if kind == "postgresql" else None
-            return scenes.enter_context(opened_scene(tmp_path_factory.mktemp(f"faults-{kind}"), server))
+            return stack.enter_context(initial_snapshot(tmp_path_factory.mktemp(f"faults-{kind}"), server))
 
-        yield opened_on
+        yield initial_for
 
 
 @pytest.fixture(scope="session", params=["sqlite", "postgresql"])
-def opened(request: pytest.FixtureRequest, opened_on: Callable[[str], Scene]) -> Scene:
+def initial(request: pytest.FixtureRequest, initial_for: Callable[[str], Snapshot]) -> Snapshot:
     """Nodes and task are ready; nobody approved the task yet."""
-    return opened_on(request.param)
+    return initial_for(request.param)
 
 
 @pytest.fixture(scope="session", params=PHASES)
-def scene(request: pytest.FixtureRequest, opened: Scene) -> Iterator[Scene]:
+def snapshot(request: pytest.FixtureRequest, initial: Snapshot) -> Iterator[Snapshot]:
     """The round is in a phase, and nobody has sent anything in it yet."""
-    with opened.at(request.param) as scene:
-        yield scene
+    with initial.at(request.param) as snapshot:
+        yield snapshot
 
 
 @pytest.fixture(scope="session")
-def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
     """Two networks, and a task that both propose and vote in."""
-    with opened_scene(tmp_path_factory.mktemp("faults-flower"), None, networks=NODES) as scene:
-        yield scene
+    with initial_snapshot(tmp_path_factory.mktemp("faults-flower"), None, networks=NODES) as snapshot:
+        yield snapshot
 
 
 @pytest.hookimpl(tryfirst=True)

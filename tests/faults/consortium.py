@@ -14,7 +14,7 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.command import CONNECTION
 from tests.faults.hub import Hub, eventually
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 from tests.support.flower_rig import FlowerRig
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_rig import NETWORKS, Network
@@ -39,15 +39,15 @@ class Consortium:
 
     def start_node(self, network: Network) -> None:
         """Start a network's node."""
-        self.rig.start_node(network.name, self.folder_of(network) / "node.toml")
+        self.rig.start_node(network.name, self.node_folder(network) / "node.toml")
 
-    def folder_of(self, network: Network) -> Path:
+    def node_folder(self, network: Network) -> Path:
         """What a network's node has on disk."""
         return self.rig.folder / "nodes" / network.name
 
     def jobs(self, network: Network) -> list[str]:
         """The inner jobs that a node has run, oldest first."""
-        file = self.folder_of(network) / "hospitals" / "node.toml.jobs"
+        file = self.node_folder(network) / "hospitals" / "node.toml.jobs"
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
 
     def revive(self) -> None:
@@ -60,15 +60,17 @@ class Consortium:
     def play(self, until: Callable[[], object]) -> None:
         """Play until something is so."""
 
-        def look() -> object:
+        def poll() -> object:
             self.revive()
             return until()
 
-        self.hub.play(look, ROUND_DEADLINE_S)
+        self.hub.play(poll, ROUND_DEADLINE_S)
 
     def is_up(self) -> bool:
         """Whether a coordinator runs, and every node can answer it."""
-        return bool(self.rig.coordinator_pids()) and all(self.rig.answering_pids(each.name) for each in NODES)
+        return bool(self.rig.coordinator_pids()) and all(
+            self.rig.message_handler_pids(each.name) for each in NODES
+        )
 
     def wait(self, until: Callable[[], object]) -> None:
         """Wait until something is so, while the chain stands still."""
@@ -76,26 +78,26 @@ class Consortium:
 
 
 @contextmanager
-def consortium(scene: Scene, name: str) -> Iterator[Consortium]:
+def consortium(snapshot: Snapshot, name: str) -> Iterator[Consortium]:
     """A case with everything running."""
     settings = {
-        "COLLEGIUM_FLOWER_HOME": str(scene.folder / "flower"),
+        "COLLEGIUM_FLOWER_HOME": str(snapshot.folder / "flower"),
         # Each look is a command of two seconds of CPU.
         "COLLEGIUM_FLOWER_FOLLOW_EVERY_S": "5",
         "COLLEGIUM_POLL_S": str(TICK_S),
     }
-    with scene.case(name, **settings) as hub:
+    with snapshot.case(name, **settings) as hub:
         hub.plays_nodes = False
         hub.tick_s = TICK_S
         hub.start_api()
         with FlowerRig.running(hub.folder / "rig", coordinator_environment(hub)) as rig:
-            write_connection(scene.folder / "flower", rig)
-            everything = Consortium(hub, rig)
+            write_connection(snapshot.folder / "flower", rig)
+            deployed = Consortium(hub, rig)
             for network in NODES:
-                write_node(everything, network)
-                everything.start_node(network)
+                write_node(deployed, network)
+                deployed.start_node(network)
             hub.start_worker()
-            yield everything
+            yield deployed
 
 
 def coordinator_environment(hub: Hub) -> dict[str, str]:
@@ -120,9 +122,9 @@ def write_connection(home: Path, rig: FlowerRig) -> None:
     )
 
 
-def write_node(everything: Consortium, network: Network) -> None:
+def write_node(deployed: Consortium, network: Network) -> None:
     """A node's key and settings."""
-    folder = everything.folder_of(network)
+    folder = deployed.node_folder(network)
     folder.mkdir(parents=True)
     key_file = folder / "node.key"
     key_file.touch(mode=0o600)
@@ -131,8 +133,8 @@ def write_node(everything: Consortium, network: Network) -> None:
     config = {
         "address": network.address,
         "key_file": "node.key",
-        "rpc_url": everything.hub.chain.anvil.rpc_url,
-        "deployment_file": str(everything.hub.settings.deployment_file),
+        "rpc_url": deployed.hub.chain.anvil.rpc_url,
+        "deployment_file": str(deployed.hub.settings.deployment_file),
         "state_folder": "state",
         "network": {"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"},
         "inner_command": [sys.executable, str(INNER_DOUBLE)],

@@ -32,7 +32,7 @@ from orchestrator.database import connect_database
 from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
 from tests.faults.chain import Chain
-from tests.faults.killable import Death, run_worker, serve_api
+from tests.faults.killable import KillPoint, run_worker, serve_api
 from tests.support.flower_rig import free_port
 from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
 from tests.support.views import Views
@@ -47,7 +47,7 @@ DEEPEST_REORGANISATION = 14
 """Deeper than any in a test, and than what the hub takes for final."""
 FOREVER_UNIX_S = 1 << 40
 TICK_S = 0.02
-PATIENCE_S = 1.0
+RESEND_AFTER_S = 1.0
 """After how long a node asks again, where it may."""
 REBROADCAST_S = 5
 """How long the hub leaves to the chain what it has sent."""
@@ -69,14 +69,14 @@ _PROCESSES.set_forkserver_preload(
 )
 
 
-class Later(Exception):
+class RetryLaterError(Exception):
     """The hub cannot take something now."""
 
 
-def eventually(look: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S, every_s: float = TICK_S) -> Any:
-    """What ``look`` finds, before a deadline."""
+def eventually(poll: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S, every_s: float = TICK_S) -> Any:
+    """What ``poll`` finds, before a deadline."""
     give_up_s = time.monotonic() + deadline_s
-    while not (found := look()):
+    while not (found := poll()):
         assert time.monotonic() < give_up_s, "it did not happen in time"
         time.sleep(every_s)
     return found
@@ -90,7 +90,7 @@ class Hub:
     environment: dict[str, str]
     folder: Path
     token: str
-    patience_s: float | None = None
+    resend_after_s: float | None = None
     """After how long a node repeats a message that is not on chain; None: it trusts the hub, and never."""
     clock_offset_s: Any = field(default_factory=lambda: _PROCESSES.Value("q", 0))
     worker: Any = None
@@ -103,7 +103,7 @@ class Hub:
     """Whether the test sends what nodes would in a round; otherwise it sends their approvals alone."""
     nodes_open: bool = False
     """Whether nodes send their openings; otherwise all depends on those that the hub holds."""
-    next_death: Death | None = None
+    next_kill_point: KillPoint | None = None
     """When the worker that follows a killed one dies."""
     tick_s: float = TICK_S
     """How long the test waits between two looks; each costs a core a hundredth of a second."""
@@ -112,7 +112,7 @@ class Hub:
     api_process: Any = None
     api_deaths: int = 0
     """How many processes of the API were killed."""
-    next_api_death: Callable[[], Death | None] = lambda: None
+    next_api_kill_point: Callable[[], KillPoint | None] = lambda: None
     """When the process of the API that follows a killed one dies."""
     _api_clock_offset_s: Any = field(default_factory=lambda: _PROCESSES.Value("q", 0))
     _api: httpx.Client | None = None
@@ -148,13 +148,13 @@ class Hub:
 
     # --- processes
 
-    def start_worker(self, death: Death | None = None) -> None:
+    def start_worker(self, kill_point: KillPoint | None = None) -> None:
         """Start a worker, which may be told when to die."""
         # A test may look into it before the process has got so far.
         (self.folder / "worker.log").touch()
         self.worker = _PROCESSES.Process(
             target=run_worker,
-            args=(self.settings, death, self.folder, self.clock_offset_s, self.rpc_timeout_s),
+            args=(self.settings, kill_point, self.folder, self.clock_offset_s, self.rpc_timeout_s),
             daemon=True,
         )
         self.worker.start()
@@ -189,7 +189,7 @@ class Hub:
         journal = self.folder / name
         return journal.read_text().splitlines() if journal.exists() else []
 
-    def start_api(self, death: Death | None = None) -> None:
+    def start_api(self, kill_point: KillPoint | None = None) -> None:
         """Answer in a process of its own, which may be told when to die; returns when it answers."""
         if self._api is None:
             port = free_port()
@@ -199,11 +199,11 @@ class Hub:
         port = self._api.base_url.port
         self.api_process = _PROCESSES.Process(
             target=serve_api,
-            args=(self.environment, death, self.folder, self._api_clock_offset_s, port),
+            args=(self.environment, kill_point, self.folder, self._api_clock_offset_s, port),
             daemon=True,
         )
         self.api_process.start()
-        eventually(self._api_answers)
+        eventually(self._api_responds)
 
     def revive_api(self) -> bool:
         """Start the API again if it was killed; whether it was."""
@@ -213,7 +213,7 @@ class Hub:
         self.api_deaths += 1
         # The claims that the dead process left behind are not waited for.
         self._api_clock_offset_s.value += CLAIM_TIMEOUT_S
-        self.start_api(self.next_api_death())
+        self.start_api(self.next_api_kill_point())
         return True
 
     def kill_api(self) -> None:
@@ -221,7 +221,7 @@ class Hub:
         self.api_process.kill()
         self.api_process.join()
 
-    def _api_answers(self) -> bool:
+    def _api_responds(self) -> bool:
         assert self.api_process.is_alive(), (self.folder / "api.log").read_text()
         try:
             return self.api.get("/v1/tasks").is_success
@@ -248,9 +248,9 @@ class Hub:
         try:
             response = self.api.request(method, path, **arguments)
         except httpx.TransportError as error:
-            raise Later(f"{method} {path}: {error}") from error
+            raise RetryLaterError(f"{method} {path}: {error}") from error
         if response.status_code in _RETRY:
-            raise Later(response.text)
+            raise RetryLaterError(response.text)
         return response
 
     def get(self, path: str) -> Any:
@@ -266,13 +266,13 @@ class Hub:
             headers["Idempotency-Key"] = sha256_digest(json.dumps([path, body]).encode())
         response = self.request("POST", path, json=body, headers=headers)
         if response.status_code == 404 and path.startswith(ROUND):
-            raise Later("a reorganisation took the round away, and it comes again")
+            raise RetryLaterError("a reorganisation took the round away, and it comes again")
         assert response.is_success, response.text
         return response.json()
 
-    def offer(self, path: str, body: dict[str, Any]) -> bool:
+    def try_post(self, path: str, body: dict[str, Any]) -> bool:
         """Post what may have to wait; whether it was taken."""
-        with suppress(Later):
+        with suppress(RetryLaterError):
             self.post(path, body)
             return True
         return False
@@ -306,7 +306,7 @@ class Hub:
         """The first round's phase; empty when the hub cannot say."""
         try:
             state = self.round()
-        except Later:
+        except RetryLaterError:
             return ""
         return "requested" if state is None else str(state["phase"])
 
@@ -314,7 +314,7 @@ class Hub:
 
     def act(self) -> None:
         """Every node sends what it owes now, if the hub can take it."""
-        with suppress(Later):
+        with suppress(RetryLaterError):
             self._act()
 
     def _act(self) -> None:
@@ -347,7 +347,7 @@ class Hub:
         key = ("approvals", network.name)
         if key not in self._sent_s:
             body = network.approval(self.deployment, TASK, self._terms_digest, FOREVER_UNIX_S)
-            if self.offer(f"/v1/tasks/{TASK}/approvals", body):
+            if self.try_post(f"/v1/tasks/{TASK}/approvals", body):
                 self._sent_s[key] = time.monotonic()
 
     def _proposal(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
@@ -358,21 +358,21 @@ class Hub:
         return {"message": network.opening(state).model_dump(mode="json")}
 
     def _attestation(self, network: Network, state: dict[str, Any]) -> dict[str, Any]:
-        return network.attestation(self.domain, state, self.put(aggregate_of(self, state)))
+        return network.attestation(self.domain, state, self.put(compute_aggregate(self, state)))
 
     def _send_all(
         self,
         state: dict[str, Any],
         role: str,
         kind: str,
-        body_of: Callable[[Network, dict[str, Any]], dict[str, Any]],
+        build_body: Callable[[Network, dict[str, Any]], dict[str, Any]],
     ) -> None:
         for node in state[role]:
             key, now_s = (kind, state["context"], node), time.monotonic()
             sent_s = self._sent_s.get(key)
-            if sent_s is not None and (self.patience_s is None or now_s < sent_s + self.patience_s):
+            if sent_s is not None and (self.resend_after_s is None or now_s < sent_s + self.resend_after_s):
                 continue
-            if self.offer(f"{ROUND}/{kind}", body_of(BY_ADDRESS[node], state)):
+            if self.try_post(f"{ROUND}/{kind}", build_body(BY_ADDRESS[node], state)):
                 self._sent_s[key] = now_s
 
     # --- a whole round
@@ -390,7 +390,7 @@ class Hub:
 
     def _waits_for_its_seed(self) -> bool:
         """Whether a round is requested that cannot be drawn before there are more blocks."""
-        with suppress(Later):
+        with suppress(RetryLaterError):
             state = self.round()
             if state is not None and state["phase"] == "requested":
                 return not self.views.read(bool, "Rounds", "isDue", TASK)
@@ -399,16 +399,16 @@ class Hub:
     def play(self, until: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S) -> None:
         """Play until something is so; a worker that was killed is followed by another."""
 
-        def look() -> Any:
+        def poll() -> Any:
             if self.worker_died():
                 self.deaths += 1
-                self.start_worker(self.next_death)
+                self.start_worker(self.next_kill_point)
             self.revive_api()
             # No block is sealed before ``until`` has seen the last: Opening may take only one.
             read = self.last_block()
             return until() or self.tick(read)
 
-        eventually(look, deadline_s, self.tick_s)
+        eventually(poll, deadline_s, self.tick_s)
 
     def pass_time(self, seconds: int) -> None:
         """Let the worker's clock go on by so much."""
@@ -418,10 +418,10 @@ class Hub:
         """Play until the round is closed, all is deep in the chain, and the hub has read it."""
         self.play(lambda: self.phase() in CLOSED)
         self.chain.seal(DEEPEST_REORGANISATION)
-        self.play(lambda: not self.chain.waiting() and self.is_up_to_date() and self.has_nothing_left())
+        self.play(lambda: not self.chain.waiting() and self.is_up_to_date() and self.is_outbox_empty())
         self.stop_worker()
 
-    def has_nothing_left(self) -> bool:
+    def is_outbox_empty(self) -> bool:
         """Whether everything that was recorded for the chain has come to its end."""
         with suppress(DatabaseUnavailableError), self.database.read() as unit:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
@@ -442,7 +442,7 @@ class Hub:
         return None
 
 
-def aggregate_of(hub: Hub, state: dict[str, Any]) -> bytes:
+def compute_aggregate(hub: Hub, state: dict[str, Any]) -> bytes:
     """The aggregate's file, computed from the accepted adapters that the hub has."""
     accepted = [
         Contribution(

@@ -32,9 +32,9 @@ from orchestrator.worker import loop as worker
 _WRITE = re.compile(r"\s*(?:INSERT INTO|UPDATE|DELETE FROM)\s+\"?(\w+)", re.IGNORECASE)
 _NOT_COUNTED = re.compile("lease|rpc_endpoint_health")
 """A worker renews its lease and looks at the chain's nodes as time passes; those are no steps of a round."""
-LONGEST_PAUSE_S = 0.1
+MAX_BACKOFF_S = 0.1
 """Of a worker whose turn failed. In life it is longer; a test has more failures than time."""
-_ONLY_ASKS = re.compile(
+_READ_ONLY_CALLS = re.compile(
     "[lf]?stat(vfs)?|fspath|scandir|listdir|getpid|urandom|fileno|isatty|tell|seek|read.*"
 )
 
@@ -43,7 +43,7 @@ Step = Literal["commit", "file"]
 
 
 @dataclass(frozen=True)
-class Death:
+class KillPoint:
     """The step at which a process kills itself, counted from its start, and on which side of it.
 
     A step is a transaction that changes something, or a call of the artifact store to the file system.
@@ -57,9 +57,9 @@ class Death:
 class Steps:
     """Counts the steps of one kind, writes them into a journal, and dies at the one that it was told."""
 
-    def __init__(self, step: Step, death: Death | None, journal: Path) -> None:
+    def __init__(self, step: Step, kill_point: KillPoint | None, journal: Path) -> None:
         self._step = step
-        self._death = death
+        self._kill_point = kill_point
         self._journal = journal
         self._count = 0
         self._lock = threading.Lock()
@@ -79,7 +79,7 @@ class Steps:
         self._reach(number, "after")
 
     def _reach(self, number: int, side: Literal["before", "after"]) -> None:
-        if self._death == Death(number, side, self._step):
+        if self._kill_point == KillPoint(number, side, self._step):
             os.kill(os.getpid(), signal.SIGKILL)
 
 
@@ -161,12 +161,12 @@ def _concerns_files(function: Any) -> bool:
     owner = getattr(function, "__self__", None)
     is_call = getattr(function, "__module__", None) in ("posix", "fcntl") or isinstance(owner, FileIO)
     # What only asks changes nothing.
-    return (is_call or function is open) and not _ONLY_ASKS.fullmatch(function.__name__)
+    return (is_call or function is open) and not _READ_ONLY_CALLS.fullmatch(function.__name__)
 
 
 def run_worker(
     settings: Settings,
-    death: Death | None,
+    kill_point: KillPoint | None,
     folder: Path,
     clock_offset_s: "Synchronized[int]",
     rpc_timeout_s: float | None,
@@ -175,28 +175,28 @@ def run_worker(
 
     ``rpc_timeout_s``: how long the chain may take for an answer; None: as long as in life.
     """
-    _write_into(folder / "worker.log")
+    _redirect_output(folder / "worker.log")
     move_clock(clock_offset_s)
-    worker._MAX_BACKOFF_S = LONGEST_PAUSE_S
+    worker._MAX_BACKOFF_S = MAX_BACKOFF_S
     if rpc_timeout_s is not None:
         for name in ("open_reader", "open_lane"):
             setattr(worker, name, partial(getattr(worker, name), timeout_s=rpc_timeout_s))
-    Commits(Steps("commit", death, folder / "commits")).watch()
+    Commits(Steps("commit", kill_point, folder / "commits")).watch()
     worker.run(settings)
 
 
 def serve_api(
     environment: Mapping[str, str],
-    death: Death | None,
+    kill_point: KillPoint | None,
     folder: Path,
     clock_offset_s: "Synchronized[int]",
     port: int,
 ) -> None:
     """Serve until SIGTERM or the death; the log and the journals go into the folder."""
-    _write_into(folder / "api.log")
+    _redirect_output(folder / "api.log")
     move_clock(clock_offset_s)
-    Commits(Steps("commit", death, folder / "api-commits")).watch()
-    FileCalls(Steps("file", death, folder / "api-files")).watch()
+    Commits(Steps("commit", kill_point, folder / "api-commits")).watch()
+    FileCalls(Steps("file", kill_point, folder / "api-files")).watch()
     os.environ.update(environment)
     uvicorn.run(
         "orchestrator.app:create_app_from_environment",
@@ -209,7 +209,7 @@ def serve_api(
     )
 
 
-def _write_into(log_file: Path) -> None:
+def _redirect_output(log_file: Path) -> None:
     """Send what this process prints into a file."""
     with log_file.open("ab") as log:
         os.dup2(log.fileno(), 1)

@@ -34,7 +34,7 @@ from orchestrator.settings import Settings
 from orchestrator.worker.loop import build_worker
 from tests.chain.anvil import Anvil
 from tests.faults.chain import Chain, snapshot_chain
-from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, aggregate_of, eventually
+from tests.faults.hub import DEEPEST_REORGANISATION, PHASES, ROUND, TASK, Hub, compute_aggregate, eventually
 from tests.support.databases import all_rows, new_database
 from tests.support.orchestrator_rig import (
     COUNCIL_KEYS,
@@ -42,8 +42,8 @@ from tests.support.orchestrator_rig import (
     NETWORKS,
     REPORT,
     Network,
+    build_terms,
     task_spec,
-    terms_of,
 )
 from tests.support.postgresql import PostgresqlServer
 
@@ -96,7 +96,7 @@ class Databases:
 
 
 @dataclass
-class Scene:
+class Snapshot:
     """A chain and a database at one moment; each case plays on a copy."""
 
     chain: Chain
@@ -117,7 +117,7 @@ class Scene:
         self,
         name: str,
         *,
-        patience_s: float | None = None,
+        resend_after_s: float | None = None,
         rpc_url: str | None = None,
         second_rpc_url: str | None = None,
         **environment: str,
@@ -137,7 +137,7 @@ class Scene:
             environment["COLLEGIUM_RPC_URL"] = rpc_url
         if second_rpc_url is not None:
             environment["COLLEGIUM_SECOND_RPC_URL"] = second_rpc_url
-        hub = Hub(self.chain, environment, folder, self.token, patience_s, networks=self.networks)
+        hub = Hub(self.chain, environment, folder, self.token, resend_after_s, networks=self.networks)
         try:
             yield hub
         except BaseException as error:
@@ -155,10 +155,10 @@ class Scene:
         return self.chain.save(folder)
 
     def _rewind(self) -> None:
-        self.mark = self.chain.go_back(self.mark)
+        self.mark = self.chain.revert_to(self.mark)
 
     @contextmanager
-    def at(self, phase: str) -> Iterator["Scene"]:
+    def at(self, phase: str) -> Iterator["Snapshot"]:
         """The same scene when the round has reached a phase."""
         self._copies += 1
         folder = self.folder / f"{phase}-{self._copies}"
@@ -189,19 +189,19 @@ class Scene:
         finally:
             self.databases.drop(url)
 
-    def require_whole(self, hub: Hub) -> None:
+    def assert_consistent(self, hub: Hub) -> None:
         """After any fault: the round is final, nothing is lost or doubled, the projection is the chain's."""
         state = hub.get(ROUND)
         assert state["phase"] == "final"
         assert len(state["proposals"]) == len(state["proposers"]) == min(PROPOSERS, len(self.networks))
         assert [vote["revealed"] for vote in state["votes"]] == [True] * len(self.networks)
         assert state["faults"] == []
-        assert state["aggregate_digest"] == sha256_digest(aggregate_of(hub, state))
+        assert state["aggregate_digest"] == sha256_digest(compute_aggregate(hub, state))
         assert "unexpected error" not in (hub.folder / "worker.log").read_text()
-        self._require_single_effects(hub)
-        self.require_rebuilt_projection(hub)
+        self._assert_exactly_once(hub)
+        self.assert_projection_rebuilds(hub)
 
-    def _require_single_effects(self, hub: Hub) -> None:
+    def _assert_exactly_once(self, hub: Hub) -> None:
         advance = "0x" + calldata("Rounds", "advance", TASK).hex()
         succeeded = Counter(
             transaction["input"]
@@ -220,7 +220,7 @@ class Scene:
         assert (sum(earned.values()) > 0) == (len(self.networks) > 2)
         assert task["rounds_requested"] == task["rounds_played"] == 1
 
-    def require_rebuilt_projection(self, hub: Hub) -> None:
+    def assert_projection_rebuilds(self, hub: Hub) -> None:
         """The projection is that of a hub that reads the chain from its first block, table by table."""
         folder = hub.folder / "rebuilt"
         folder.mkdir()
@@ -260,13 +260,13 @@ def _play_to_opening(hub: Hub) -> None:
 
 
 @contextmanager
-def opened_scene(
+def initial_snapshot(
     folder: Path,
     server: PostgresqlServer | None,
     running_chain: Callable[[Path], AbstractContextManager[Chain]] = snapshot_chain,
     networks: Sequence[Network] = NETWORKS,
     pool: int = 0,
-) -> Iterator[Scene]:
+) -> Iterator[Snapshot]:
     """A hub with nodes that are admitted, and a task that nobody approved yet; with a pool it has money."""
     with running_chain(folder) as chain:
         anvil = chain.anvil
@@ -299,7 +299,7 @@ def opened_scene(
         _make_ready(hub, pool)
         hub.close()
         mark = chain.mark()
-        yield Scene(
+        yield Snapshot(
             *(chain, databases, url, environment, folder, token, mark, chain.head() + 1),
             networks=networks,
         )
@@ -312,7 +312,7 @@ def _make_ready(hub: Hub, pool: int) -> None:
         hub.put(data)
     for group, network in enumerate(hub.networks, start=1):
         execute(hub, Admit(node=network.address, signer=network.address, group=group))
-    execute(hub, task_of_one_round(hub, spec))
+    execute(hub, one_round_task(hub, spec))
     if treasury := hub.deployment.treasury:
         chain.send(hub.views.read(str, "Treasury", "token"), calldata("TestToken", "approve", treasury, pool))
         chain.send(treasury, calldata("Treasury", "fund", TASK, pool))
@@ -321,7 +321,7 @@ def _make_ready(hub: Hub, pool: int) -> None:
     _index(hub.settings)
 
 
-def task_of_one_round(hub: Hub, spec: TaskSpec) -> CreateTask:
+def one_round_task(hub: Hub, spec: TaskSpec) -> CreateTask:
     """A task that begins when all networks have approved it."""
     lengths = {
         f"{name}_s": PHASE_S
@@ -333,7 +333,7 @@ def task_of_one_round(hub: Hub, spec: TaskSpec) -> CreateTask:
         "min_seats": len(hub.networks),
         "gate": hub.deployment.treasury or ZERO_ADDRESS,
     }
-    return CreateTask(terms=Terms.parse(terms_of(spec, **lengths, **own)))
+    return CreateTask(terms=Terms.parse(build_terms(spec, **lengths, **own)))
 
 
 def execute(hub: Hub, call: GovernanceCall) -> None:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.faults.consortium import NODES, consortium
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 
 RUNNABLE_PER_CORE = 20
 TIMEOUT_S = 1200
@@ -32,17 +32,17 @@ def load() -> Iterator[None]:
 
 
 @pytest.mark.timeout(TIMEOUT_S)
-def test_a_round_with_20_runnable_processes_for_each_core(two_networks: Scene) -> None:
-    with consortium(two_networks, f"{RUNNABLE_PER_CORE} runnable processes for each core") as everything:
-        hub = everything.hub
+def test_a_round_with_20_runnable_processes_for_each_core(two_networks: Snapshot) -> None:
+    with consortium(two_networks, f"{RUNNABLE_PER_CORE} runnable processes for each core") as deployed:
+        hub = deployed.hub
         with load():
-            everything.play(lambda: hub.phase() == "final")
+            deployed.play(lambda: hub.phase() == "final")
         hub.play_to_the_end()
-        two_networks.require_whole(hub)
+        two_networks.assert_consistent(hub)
         state = hub.round()
         assert state is not None
         assert len(state["attestations"]) == len(NODES)
         assert hub.deaths == hub.api_deaths == 0
         for network in NODES:
             # Slowly, but once.
-            assert everything.jobs(network).count("train") == 1
+            assert deployed.jobs(network).count("train") == 1

@@ -6,32 +6,34 @@ from functools import partial
 import pytest
 
 from tests.faults.hub import ROUND
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 from tests.support.orchestrator_rig import BY_ADDRESS
 
 COPIES = 4
 
 
-def test_every_message_again_at_every_look(opened: Scene) -> None:
-    with opened.case("each message delivered again and again", patience_s=0.0) as hub:
+def test_every_message_again_at_every_look(initial: Snapshot) -> None:
+    with initial.case("each message delivered again and again", resend_after_s=0.0) as hub:
         hub.nodes_open = True
         hub.start_worker()
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 @pytest.mark.parametrize("snapshot", ["training"], indirect=True)
-def test_copies_at_the_same_time(scene: Scene) -> None:
-    with scene.case("copies of a message at the same time") as hub, ThreadPoolExecutor(COPIES) as threads:
+def test_copies_at_the_same_time(snapshot: Snapshot) -> None:
+    with snapshot.case("copies of a message at the same time") as hub, ThreadPoolExecutor(COPIES) as threads:
         hub.start_worker()
         state = hub.get(ROUND)
         for node in state["proposers"]:
             hub.put(BY_ADDRESS[node].adapter(1))
             body = BY_ADDRESS[node].proposal(hub.domain, state)
             deliver = partial(hub.api.post, f"{ROUND}/proposals", json=body)
-            answers = [each.result() for each in [threads.submit(deliver) for _ in range(COPIES)]]
+            responses = [each.result() for each in [threads.submit(deliver) for _ in range(COPIES)]]
             # Two that find nothing at the same moment: one records it, the other is told to ask again.
-            assert {answer.status_code for answer in answers} <= {202, 409}
-            assert len({answer.json()["intent"] for answer in answers if answer.status_code == 202}) == 1
+            assert {response.status_code for response in responses} <= {202, 409}
+            assert (
+                len({response.json()["intent"] for response in responses if response.status_code == 202}) == 1
+            )
         hub.play_to_the_end()
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from contracts.digests import sha256_digest
 from tests.faults.conftest import ON_SQLITE
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 
 TICKS = 30
 NOTHING_BYTES = 1
@@ -24,25 +24,25 @@ def full_disk(process: int = 0) -> Iterator[None]:
 
 
 @ON_SQLITE
-def test_the_worker_cannot_write_its_database(scene: Scene) -> None:
-    with scene.case(f"full disk of the worker, {scene.phase}") as hub:
+def test_the_worker_cannot_write_its_database(snapshot: Snapshot) -> None:
+    with snapshot.case(f"full disk of the worker, {snapshot.phase}") as hub:
         hub.start_worker()
         with full_disk(hub.worker.pid):
             commits = hub.commits()
             for _ in range(TICKS):
                 hub.tick()
-            scene.chain.seal()
+            snapshot.chain.seal()
             assert hub.commits() == commits
-            assert hub.phase() == scene.phase
+            assert hub.phase() == snapshot.phase
             assert not hub.is_up_to_date()
         hub.play_to_the_end()
         assert hub.deaths == 0
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
 
 
 @ON_SQLITE
-def test_the_api_cannot_write_its_database(scene: Scene) -> None:
-    with scene.case(f"full disk of the API, {scene.phase}") as hub:
+def test_the_api_cannot_write_its_database(snapshot: Snapshot) -> None:
+    with snapshot.case(f"full disk of the API, {snapshot.phase}") as hub:
         hub.nodes_open = True
         # Opens the database, so that reading it goes on.
         hub.get("/v1/tasks")
@@ -51,20 +51,20 @@ def test_the_api_cannot_write_its_database(scene: Scene) -> None:
         assert hub.sent == 0
         hub.start_worker()
         hub.play_to_the_end()
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
 
 
 @ON_SQLITE
-def test_an_artifact_that_does_not_fit_is_not_there(opened: Scene) -> None:
+def test_an_artifact_that_does_not_fit_is_not_there(initial: Snapshot) -> None:
     data = b"\x00" * 100_000
     path = f"/v1/artifacts/{sha256_digest(data)}"
-    with opened.case("full disk of the artifacts") as hub:
+    with initial.case("full disk of the artifacts") as hub:
         with full_disk():
-            answer = hub.api.put(path, content=data)
-        assert answer.status_code in (503, 507)
-        assert answer.headers["content-type"] == "application/problem+json"
+            response = hub.api.put(path, content=data)
+        assert response.status_code in (503, 507)
+        assert response.headers["content-type"] == "application/problem+json"
         assert hub.api.get(path).status_code == 404
         assert hub.api.put(path, content=data).is_success
         hub.start_worker()
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)

@@ -19,89 +19,89 @@ from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.signatures import derive_address
 from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
-from tests.faults.hub import CLOSED, Hub, Later, eventually
-from tests.faults.killable import Death
-from tests.faults.snapshot import PROPOSERS, THRESHOLD, Scene, cases
+from tests.faults.hub import CLOSED, Hub, RetryLaterError, eventually
+from tests.faults.killable import KillPoint
+from tests.faults.snapshot import PROPOSERS, THRESHOLD, Snapshot, cases
 from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 
 Side = Literal["before", "after"]
 SIDES: tuple[Side, Side] = ("before", "after")
-LIVES_DEADLINE_S = 900.0
-MIN_LIVES = 30
-PIECE_BYTES = 70_000
+CRASH_LOOP_DEADLINE_S = 900.0
+MIN_RESTARTS = 30
+UPLOAD_CHUNK_BYTES = 70_000
 ARTIFACT_BYTES = 150_000
 LARGE_ARTIFACT_BYTES = 2 * CHUNK_BYTES
 _artifacts = itertools.count()
 ON_BOTH_SIDES = pytest.mark.parametrize("side", SIDES)
 
 
-def insist(hub: Hub, ask: Callable[[], Any]) -> Any:
+def retry_until_done(hub: Hub, attempt: Callable[[], Any]) -> Any:
     """What the API answers in the end, however often it dies before."""
 
-    def look() -> Any:
+    def poll() -> Any:
         hub.revive_api()
-        with suppress(Later):
-            return ask()
+        with suppress(RetryLaterError):
+            return attempt()
         return None
 
-    return eventually(look)
+    return eventually(poll)
 
 
-def play_on(scene: Scene, hub: Hub) -> None:
+def play_on(snapshot: Snapshot, hub: Hub) -> None:
     """The rest of the round."""
     hub.start_worker()
     hub.play_to_the_end()
     assert hub.deaths == 0
-    scene.require_whole(hub)
+    snapshot.assert_consistent(hub)
 
 
-def start(scene: Scene, hub: Hub, death: Death | None = None) -> None:
+def start(snapshot: Snapshot, hub: Hub, kill_point: KillPoint | None = None) -> None:
     """Start API and worker; in Opening the nodes come first, or the API would have nothing to commit."""
-    hub.start_api(death)
-    if scene.phase == "opening":
+    hub.start_api(kill_point)
+    if snapshot.phase == "opening":
         hub.nodes_open = True
-        insist(hub, lambda: hub.act() or hub.sent == PROPOSERS)
+        retry_until_done(hub, lambda: hub.act() or hub.sent == PROPOSERS)
     hub.start_worker()
 
 
 @pytest.fixture(scope="session")
-def commits(scene: Scene) -> int:
+def commits(snapshot: Snapshot) -> int:
     """How many commits the API makes from here to the next phase when nobody disturbs it."""
-    with scene.case("undisturbed") as hub:
-        start(scene, hub)
-        hub.play(lambda: hub.phase() not in ("", scene.phase))
+    with snapshot.case("undisturbed") as hub:
+        start(snapshot, hub)
+        hub.play(lambda: hub.phase() not in ("", snapshot.phase))
         found = len(hub.journal("api-commits"))
         hub.play_to_the_end()
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
     return found
 
 
 @pytest.mark.timeout(3600)
 @ON_SQLITE
 @ON_BOTH_SIDES
-def test_an_api_killed_at_any_commit(scene: Scene, commits: int, side: Side) -> None:
+def test_an_api_killed_at_any_commit(snapshot: Snapshot, commits: int, side: Side) -> None:
     assert commits >= 9
     for number in range(1, commits + 1):
-        with scene.case(f"kill -9 of the API {side} a commit, {scene.phase}") as hub:
-            start(scene, hub, Death(number, side))
+        with snapshot.case(f"kill -9 of the API {side} a commit, {snapshot.phase}") as hub:
+            start(snapshot, hub, KillPoint(number, side))
             hub.play_to_the_end()
             assert hub.api_deaths == 1
-            scene.require_whole(hub)
+            snapshot.assert_consistent(hub)
 
 
 @pytest.mark.timeout(1200)
-def test_an_api_whose_every_life_ends_early(opened: Scene) -> None:
-    with opened.case("kill -9 of the API in each life, at its first, second or third commit") as hub:
+def test_an_api_whose_every_life_ends_early(initial: Snapshot) -> None:
+    with initial.case("kill -9 of the API in each life, at its first, second or third commit") as hub:
         # A request has three: its claim, its effect and its answer. Each life begins with a claim.
-        deaths = itertools.cycle(Death(number, side) for number in (1, 2, 3) for side in SIDES)
-        hub.next_api_death = lambda: next(deaths)
+        deaths = itertools.cycle(KillPoint(number, side) for number in (1, 2, 3) for side in SIDES)
+        hub.next_api_kill_point = lambda: next(deaths)
         hub.start_api(next(deaths))
         hub.start_worker()
-        hub.play(lambda: hub.phase() in CLOSED, LIVES_DEADLINE_S)
-        assert hub.api_deaths >= MIN_LIVES
-        hub.next_api_death = lambda: None
+        hub.play(lambda: hub.phase() in CLOSED, CRASH_LOOP_DEADLINE_S)
+        assert hub.api_deaths >= MIN_RESTARTS
+        hub.next_api_kill_point = lambda: None
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 def admit(hub: Hub, group: int) -> str:
@@ -120,8 +120,8 @@ def admit(hub: Hub, group: int) -> str:
 
 
 @ON_BOTH_SIDES
-def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side: Side) -> None:
-    with opened.case("undisturbed") as hub:
+def test_an_order_whose_answer_was_lost_is_carried_out_once(initial: Snapshot, side: Side) -> None:
+    with initial.case("undisturbed") as hub:
         hub.start_api()
         actions = [admit(hub, len(NETWORKS) + 1)]
         commits = len(hub.journal("api-commits"))
@@ -129,12 +129,12 @@ def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side:
         for number in range(1, commits + 1):
             cases[f"kill -9 of the API {side} a commit of an order"] += 1
             hub.kill_api()
-            hub.start_api(Death(number, side))
-            ask = partial(admit, hub, len(NETWORKS) + 1 + number)
-            actions.append(insist(hub, ask))
+            hub.start_api(KillPoint(number, side))
+            attempt = partial(admit, hub, len(NETWORKS) + 1 + number)
+            actions.append(retry_until_done(hub, attempt))
             assert hub.api_deaths == number
-            assert ask() == actions[-1]
-        play_on(opened, hub)
+            assert attempt() == actions[-1]
+        play_on(initial, hub)
         known = {each["action"]: each["status"] for each in hub.get("/v1/governance-actions")["items"]}
         assert known == dict.fromkeys(actions, "executed")
         assert len(hub.get("/v1/nodes")["items"]) == len(NETWORKS) + len(actions)
@@ -143,21 +143,21 @@ def test_an_order_whose_answer_was_lost_is_carried_out_once(opened: Scene, side:
 # --- uploads
 
 
-def upload_whole(hub: Hub, data: bytes) -> None:
+def upload_at_once(hub: Hub, data: bytes) -> None:
     """Put an artifact with one request."""
     hub.put(data)
 
 
-def upload_in_pieces(hub: Hub, data: bytes) -> None:
+def upload_in_chunks(hub: Hub, data: bytes) -> None:
     """Put an artifact in pieces, from where it stands."""
     path = f"/v1/artifacts/{sha256_digest(data)}"
-    asked = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
-    while not asked.json()["complete"]:
-        first = int(asked.headers["Upload-Offset"])
-        piece = data[first : first + PIECE_BYTES]
-        span = f"bytes {first}-{first + len(piece) - 1}/{len(data)}"
-        asked = hub.request("PUT", path, content=piece, headers={"Content-Range": span})
-        assert asked.is_success, asked.text
+    response = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
+    while not response.json()["complete"]:
+        first = int(response.headers["Upload-Offset"])
+        chunk = data[first : first + UPLOAD_CHUNK_BYTES]
+        span = f"bytes {first}-{first + len(chunk) - 1}/{len(data)}"
+        response = hub.request("PUT", path, content=chunk, headers={"Content-Range": span})
+        assert response.is_success, response.text
 
 
 Upload = Callable[[Hub, bytes], None]
@@ -168,64 +168,66 @@ def new_artifact(size_bytes: int = ARTIFACT_BYTES) -> bytes:
     return next(_artifacts).to_bytes(4) * (size_bytes // 4)
 
 
-def require_whole_or_absent(hub: Hub, data: bytes) -> None:
+def assert_complete_or_absent(hub: Hub, data: bytes) -> None:
     """An artifact is stored with all its bytes, or not at all."""
-    stored = insist(hub, lambda: hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}"))
+    stored = retry_until_done(hub, lambda: hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}"))
     assert stored.status_code in (200, 404)
     assert stored.status_code == 404 or stored.content == data
 
 
 @ON_SQLITE
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("upload", [upload_whole, upload_in_pieces])
+@pytest.mark.parametrize("upload", [upload_at_once, upload_in_chunks])
 @pytest.mark.parametrize("snapshot", ["training"], indirect=True)
-def test_an_api_killed_at_any_call_to_the_file_system(scene: Scene, upload: Upload) -> None:
-    with scene.case("undisturbed") as hub:
+def test_an_api_killed_at_any_call_to_the_file_system(snapshot: Snapshot, upload: Upload) -> None:
+    with snapshot.case("undisturbed") as hub:
         hub.start_api()
         upload(hub, new_artifact())
         calls = hub.journal("api-files")
         assert {"fsync", "replace", "write"} <= set(calls)
-        kept: list[bytes] = []
+        uploaded: list[bytes] = []
         for number, side in itertools.product(range(1, len(calls) + 1), SIDES):
             cases[f"kill -9 of the API {side} a call to the file system in {upload.__name__}"] += 1
             hub.kill_api()
             hub.api_deaths = 0
-            hub.start_api(Death(number, side, "file"))
-            kept.append(new_artifact())
-            with suppress(Later):
-                upload(hub, kept[-1])
-            require_whole_or_absent(hub, kept[-1])
+            hub.start_api(KillPoint(number, side, "file"))
+            uploaded.append(new_artifact())
+            with suppress(RetryLaterError):
+                upload(hub, uploaded[-1])
+            assert_complete_or_absent(hub, uploaded[-1])
             assert hub.api_deaths == 1, calls[number - 1]
-            upload(hub, kept[-1])
-        for data in kept:
+            upload(hub, uploaded[-1])
+        for data in uploaded:
             assert hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}").content == data
-        play_on(scene, hub)
+        play_on(snapshot, hub)
 
 
 @ON_SQLITE
 @pytest.mark.parametrize("chunked", [False, True])
-def test_an_api_killed_while_a_body_arrives(scene: Scene, in_pieces: bool) -> None:
+def test_an_api_killed_while_a_body_arrives(snapshot: Snapshot, chunked: bool) -> None:
     data = new_artifact(LARGE_ARTIFACT_BYTES)
     path = f"/v1/artifacts/{sha256_digest(data)}"
-    with scene.case(f"kill -9 of the API in the middle of an upload, {scene.phase}") as hub:
+    with snapshot.case(f"kill -9 of the API in the middle of an upload, {snapshot.phase}") as hub:
         hub.start_api()
         head = [f"PUT {path} HTTP/1.1", "Host: hub", f"Authorization: Bearer {hub.token}"]
         head.append(f"Content-Length: {len(data)}")
-        if in_pieces:
+        if chunked:
             head.append(f"Content-Range: bytes 0-{len(data) - 1}/{len(data)}")
         earlier = set(incoming(hub))
         with closing(socket.create_connection(("127.0.0.1", hub.api.base_url.port))) as connection:
-            connection.sendall("\r\n".join([*head, "", ""]).encode() + data[: CHUNK_BYTES + PIECE_BYTES])
+            connection.sendall(
+                "\r\n".join([*head, "", ""]).encode() + data[: CHUNK_BYTES + UPLOAD_CHUNK_BYTES]
+            )
             eventually(lambda: any(file.stat().st_size for file in set(incoming(hub)) - earlier))
             hub.kill_api()
-        require_whole_or_absent(hub, data)
+        assert_complete_or_absent(hub, data)
         assert hub.api_deaths == 1
-        if in_pieces:
-            asked = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
-            assert int(asked.headers["Upload-Offset"]) >= CHUNK_BYTES
-        (upload_in_pieces if in_pieces else upload_whole)(hub, data)
+        if chunked:
+            response = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
+            assert int(response.headers["Upload-Offset"]) >= CHUNK_BYTES
+        (upload_in_chunks if chunked else upload_at_once)(hub, data)
         assert hub.request("GET", path).content == data
-        play_on(scene, hub)
+        play_on(snapshot, hub)
 
 
 def incoming(hub: Hub) -> Iterator[Path]:

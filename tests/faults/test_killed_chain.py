@@ -7,58 +7,58 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.faults.chain import MortalChain, mortal_chain
-from tests.faults.hub import PATIENCE_S, PHASES, REBROADCAST_S, Hub, eventually
-from tests.faults.snapshot import Scene, opened_scene
+from tests.faults.chain import KillableChain, killable_chain
+from tests.faults.hub import PHASES, REBROADCAST_S, RESEND_AFTER_S, Hub, eventually
+from tests.faults.snapshot import Snapshot, initial_snapshot
 
 TRIES_AGAIN = "iteration failed"
 LOST_BLOCKS = (1, 2, 3)
 
 
 @pytest.fixture(scope="module")
-def opened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def initial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
     """Nodes and task are ready, on a chain that can be killed."""
-    with opened_scene(tmp_path_factory.mktemp("faults-chain"), None, mortal_chain) as scene:
-        yield scene
+    with initial_snapshot(tmp_path_factory.mktemp("faults-chain"), None, killable_chain) as snapshot:
+        yield snapshot
 
 
 @pytest.fixture(scope="module", params=PHASES)
-def scene(request: pytest.FixtureRequest, opened: Scene) -> Iterator[Scene]:
+def snapshot(request: pytest.FixtureRequest, initial: Snapshot) -> Iterator[Snapshot]:
     """The round is in a phase, and nobody has sent anything in it yet."""
-    with opened.at(request.param) as scene:
-        yield scene
+    with initial.at(request.param) as snapshot:
+        yield snapshot
 
 
-def chain_of(scene: Scene) -> MortalChain:
-    assert isinstance(scene.chain, MortalChain)
-    return scene.chain
+def as_killable(snapshot: Snapshot) -> KillableChain:
+    assert isinstance(snapshot.chain, KillableChain)
+    return snapshot.chain
 
 
-def finish(scene: Scene, hub: Hub) -> None:
+def finish(snapshot: Snapshot, hub: Hub) -> None:
     """Play on, after the time in which the hub sends nothing again."""
     hub.pass_time(REBROADCAST_S)
     hub.play_to_the_end()
     assert hub.deaths == 0
-    scene.require_whole(hub)
+    snapshot.assert_consistent(hub)
 
 
-def test_what_waited_for_a_block_is_gone(scene: Scene) -> None:
-    chain = chain_of(scene)
-    with scene.case(f"kill -9 of the chain, transactions wait, {scene.phase}") as hub:
+def test_what_waited_for_a_block_is_gone(snapshot: Snapshot) -> None:
+    chain = as_killable(snapshot)
+    with snapshot.case(f"kill -9 of the chain, transactions wait, {snapshot.phase}") as hub:
         hub.start_worker()
         eventually(lambda: hub.act() or chain.waiting())
         state = chain.save(hub.folder)
         chain.kill()
         chain.start(state)
         assert not chain.waiting()
-        finish(scene, hub)
+        finish(snapshot, hub)
 
 
 @pytest.mark.parametrize("blocks", LOST_BLOCKS)
-def test_blocks_are_lost(scene: Scene, blocks: int) -> None:
-    chain = chain_of(scene)
-    name = f"kill -9 of the chain, {blocks} blocks lost, {scene.phase}"
-    with scene.case(name, patience_s=PATIENCE_S) as hub:
+def test_blocks_are_lost(snapshot: Snapshot, blocks: int) -> None:
+    chain = as_killable(snapshot)
+    name = f"kill -9 of the chain, {blocks} blocks lost, {snapshot.phase}"
+    with snapshot.case(name, resend_after_s=RESEND_AFTER_S) as hub:
         hub.start_worker()
         state = chain.save(hub.folder)
         eventually(lambda: hub.act() or chain.waiting())
@@ -69,12 +69,12 @@ def test_blocks_are_lost(scene: Scene, blocks: int) -> None:
         eventually(hub.is_up_to_date)
         chain.kill()
         chain.start(state)
-        finish(scene, hub)
+        finish(snapshot, hub)
 
 
-def test_nobody_answers_for_a_while(scene: Scene) -> None:
-    chain = chain_of(scene)
-    with scene.case(f"kill -9 of the chain, gone for a while, {scene.phase}") as hub:
+def test_nobody_answers_for_a_while(snapshot: Snapshot) -> None:
+    chain = as_killable(snapshot)
+    with snapshot.case(f"kill -9 of the chain, gone for a while, {snapshot.phase}") as hub:
         hub.start_worker()
         eventually(hub.is_up_to_date)
         state = chain.save(hub.folder)
@@ -82,9 +82,9 @@ def test_nobody_answers_for_a_while(scene: Scene) -> None:
         eventually(lambda: TRIES_AGAIN in (hub.folder / "worker.log").read_text())
         # The API goes on without the chain.
         hub.act()
-        assert hub.sent or scene.phase == "opening"
+        assert hub.sent or snapshot.phase == "opening"
         commits = hub.commits()
         eventually(lambda: (hub.folder / "worker.log").read_text().count(TRIES_AGAIN) >= 3)
         assert hub.commits() == commits
         chain.start(state)
-        finish(scene, hub)
+        finish(snapshot, hub)

@@ -8,10 +8,10 @@ import pytest
 from contracts.protocol import settlement
 from contracts.protocol.views import calldata
 from tests.faults.hub import CLOSED, TASK
-from tests.faults.killable import Death
-from tests.faults.snapshot import PHASE_S, Scene, opened_scene
+from tests.faults.killable import KillPoint
+from tests.faults.snapshot import PHASE_S, Snapshot, initial_snapshot
 
-LIVES_DEADLINE_S = 900.0
+CRASH_LOOP_DEADLINE_S = 900.0
 MAX_RUNS = 3
 """For a commit that a run did not get to."""
 
@@ -20,34 +20,34 @@ MAX_RUNS = 3
 @pytest.mark.parametrize(
     "initial", [pytest.param("sqlite", marks=pytest.mark.quick), "postgresql"], indirect=True
 )
-def test_a_worker_whose_every_life_ends_at_its_first_commit(opened: Scene) -> None:
-    with opened.case("kill -9 in each life, after its first commit") as hub:
-        hub.next_death = Death(1, "after")
-        hub.start_worker(hub.next_death)
-        hub.play(lambda: hub.phase() in CLOSED, LIVES_DEADLINE_S)
+def test_a_worker_whose_every_life_ends_at_its_first_commit(initial: Snapshot) -> None:
+    with initial.case("kill -9 in each life, after its first commit") as hub:
+        hub.next_kill_point = KillPoint(1, "after")
+        hub.start_worker(hub.next_kill_point)
+        hub.play(lambda: hub.phase() in CLOSED, CRASH_LOOP_DEADLINE_S)
         assert hub.deaths >= 50
-        hub.next_death = None
+        hub.next_kill_point = None
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 def test_workers_that_die_at_their_first_commit_pay_everybody_once(tmp_path: Path) -> None:
     pool = 10**21
     with (
-        opened_scene(tmp_path, None, pool=pool) as opened,
-        opened.case("kill -9 in each life, while paying") as hub,
+        initial_snapshot(tmp_path, None, pool=pool) as initial,
+        initial.case("kill -9 in each life, while paying") as hub,
     ):
         hub.start_worker()
         hub.play(lambda: hub.phase() == "attesting")
-        hub.next_death = Death(1, "after")
+        hub.next_kill_point = KillPoint(1, "after")
         hub.kill_worker()
         hub.play(lambda: hub.phase() in CLOSED)
         hub.chain.rpc("evm_increaseTime", PHASE_S)
         hub.chain.seal()
         hub.play(lambda: hub.views.read(int, "Treasury", "totalOwed") == 0)
-        hub.next_death = None
+        hub.next_kill_point = None
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
         task, token = hub.get(f"/v1/tasks/{TASK}"), hub.views.read(str, "Treasury", "token")
         for group, network in enumerate(hub.networks, start=1):
             held = int.from_bytes(hub.chain.call(token, calldata("TestToken", "balanceOf", network.address)))
@@ -58,36 +58,38 @@ def test_workers_that_die_at_their_first_commit_pay_everybody_once(tmp_path: Pat
 
 
 @pytest.fixture(scope="session")
-def commits(scene: Scene) -> int:
+def commits(snapshot: Snapshot) -> int:
     """How many commits a worker makes from here to the next phase when nobody disturbs it."""
-    with scene.case("undisturbed") as hub:
+    with snapshot.case("undisturbed") as hub:
         hub.start_worker()
-        hub.play(lambda: hub.phase() not in ("", scene.phase))
+        hub.play(lambda: hub.phase() not in ("", snapshot.phase))
         found = hub.commits()
         hub.play_to_the_end()
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
     return found
 
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("side", ["before", "after"])
-def test_a_worker_killed_at_any_commit(scene: Scene, commits: int, side: Literal["before", "after"]) -> None:
+def test_a_worker_killed_at_any_commit(
+    snapshot: Snapshot, commits: int, side: Literal["before", "after"]
+) -> None:
     assert commits >= 4
-    died_at = [number for number in range(1, commits + 1) if _dies_at(number, side, scene)]
+    died_at = [number for number in range(1, commits + 1) if _dies_at(number, side, snapshot)]
     assert len(died_at) >= commits // 2
 
 
-def _dies_at(number: int, side: Literal["before", "after"], scene: Scene) -> bool:
+def _dies_at(number: int, side: Literal["before", "after"], snapshot: Snapshot) -> bool:
     """Kill the worker at this commit; whether a run got so far.
 
     What comes together shares a commit, so a run may take fewer of them than the undisturbed one took.
     """
     for _ in range(MAX_RUNS):
-        with scene.case(f"kill -9 {side} a commit, {scene.phase}") as hub:
-            hub.start_worker(Death(number, side))
+        with snapshot.case(f"kill -9 {side} a commit, {snapshot.phase}") as hub:
+            hub.start_worker(KillPoint(number, side))
             hub.play_to_the_end()
             assert hub.deaths == 1 or hub.commits() < number
-            scene.require_whole(hub)
+            snapshot.assert_consistent(hub)
             if hub.deaths:
                 return True
     return False

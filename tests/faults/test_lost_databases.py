@@ -8,15 +8,15 @@ from sqlalchemy import make_url
 
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import PHASES, eventually
-from tests.faults.snapshot import Scene, opened_scene
+from tests.faults.snapshot import Snapshot, initial_snapshot
 from tests.support.postgresql import PostgresqlServer, running_postgresql
 
 TICKS = 20
 
 
 @pytest.mark.parametrize("initial", ["postgresql"], indirect=True)
-def test_connections_that_end_again_and_again(scene: Scene, postgresql: PostgresqlServer) -> None:
-    with scene.case(f"ended connections, {scene.phase}") as hub:
+def test_connections_that_end_again_and_again(snapshot: Snapshot, postgresql: PostgresqlServer) -> None:
+    with snapshot.case(f"ended connections, {snapshot.phase}") as hub:
         hub.start_worker()
         name = make_url(hub.settings.database_url).database
         for _ in range(TICKS):
@@ -26,15 +26,15 @@ def test_connections_that_end_again_and_again(scene: Scene, postgresql: Postgres
             hub.tick()
         hub.play_to_the_end()
         assert hub.deaths == 0
-        scene.require_whole(hub)
+        snapshot.assert_consistent(hub)
 
 
 def test_a_server_that_dies_in_each_phase(postgresql: PostgresqlServer, tmp_path: Path) -> None:
     """``postgresql`` says whether there is a server to run; the one that dies is another."""
     with (
         running_postgresql() as server,
-        opened_scene(tmp_path, server) as opened,
-        opened.case("killed database server, every phase") as hub,
+        initial_snapshot(tmp_path, server) as initial,
+        initial.case("killed database server, every phase") as hub,
     ):
         # A copied database's sequences are safe from a crash only after the next checkpoint.
         server.execute("CHECKPOINT")
@@ -47,18 +47,18 @@ def test_a_server_that_dies_in_each_phase(postgresql: PostgresqlServer, tmp_path
             server.start()
         hub.play_to_the_end()
         assert hub.deaths == 0
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 @ON_SQLITE
-def test_nodes_open_their_seals_when_the_hub_has_lost_the_openings(opened: Scene) -> None:
-    with opened.at("opening") as scene:
-        restored = replace(scene, database_url=opened.database_url)
+def test_nodes_open_their_seals_when_the_hub_has_lost_the_openings(initial: Snapshot) -> None:
+    with initial.at("opening") as snapshot:
+        restored = replace(snapshot, database_url=initial.database_url)
         with restored.case("database restored from before the round, opening") as hub:
             hub.start_worker()
             eventually(hub.is_up_to_date)
             assert hub.phase() == "opening"
-            assert hub.has_nothing_left()
+            assert hub.is_outbox_empty()
             hub.nodes_open = True
             hub.play_to_the_end()
-            scene.require_whole(hub)
+            snapshot.assert_consistent(hub)

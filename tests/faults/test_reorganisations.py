@@ -6,14 +6,14 @@ from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import (
     DEEPEST_REORGANISATION,
     FOREVER_UNIX_S,
-    PATIENCE_S,
     PHASES,
     REBROADCAST_S,
+    RESEND_AFTER_S,
     TASK,
     Hub,
     eventually,
 )
-from tests.faults.snapshot import Scene, execute, task_of_one_round
+from tests.faults.snapshot import Snapshot, execute, one_round_task
 from tests.support.orchestrator_rig import NETWORKS, task_spec
 
 SECOND_TASK = TASK + 1
@@ -22,19 +22,19 @@ SECOND_TASK = TASK + 1
 @ON_SQLITE
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("depth", range(1, 11))
-def test_a_reorganisation(opened: Scene, depth: int, phase: str) -> None:
+def test_a_reorganisation(initial: Snapshot, depth: int, phase: str) -> None:
     # From the beginning each time: a reorganisation past the moment to which a scene goes back ends it.
-    with opened.case(f"reorganisation, {phase}", patience_s=PATIENCE_S) as hub:
-        opened.chain.seal(DEEPEST_REORGANISATION)
+    with initial.case(f"reorganisation, {phase}", resend_after_s=RESEND_AFTER_S) as hub:
+        initial.chain.seal(DEEPEST_REORGANISATION)
         hub.start_worker()
         eventually(hub.is_up_to_date)
         hub.play(lambda: hub.phase() == phase)
-        eventually(lambda: hub.act() or opened.chain.waiting())
-        opened.chain.seal()
-        opened.chain.reorganise(depth)
+        eventually(lambda: hub.act() or initial.chain.waiting())
+        initial.chain.seal()
+        initial.chain.reorganise(depth)
         hub.pass_time(REBROADCAST_S)
         hub.play_to_the_end()
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 def approvals(hub: Hub) -> list[str] | None:
@@ -44,17 +44,17 @@ def approvals(hub: Hub) -> list[str] | None:
 
 
 @ON_SQLITE
-def test_an_approval_comes_back_into_a_block_before_its_task(opened: Scene) -> None:
+def test_an_approval_comes_back_into_a_block_before_its_task(initial: Snapshot) -> None:
     """An outsider sends the council's order, the hub relays the approval: nothing holds their order."""
-    chain, spec = opened.chain, task_spec("another-task")
-    with opened.case("reorganisation, an approval before its task") as hub:
+    chain, spec = initial.chain, task_spec("another-task")
+    with initial.case("reorganisation, an approval before its task") as hub:
         chain.seal(DEEPEST_REORGANISATION)
         hub.silent_in = PHASES[0]
         hub.start_worker()
         eventually(hub.is_up_to_date)
         before = chain.head()
         hub.put(spec.canonical_bytes())
-        creation = task_of_one_round(hub, spec)
+        creation = one_round_task(hub, spec)
         execute(hub, creation)
         hub.play(lambda: approvals(hub) == [])
         approval = NETWORKS[0].approval(hub.deployment, SECOND_TASK, creation.terms.digest, FOREVER_UNIX_S)
@@ -68,10 +68,10 @@ def test_an_approval_comes_back_into_a_block_before_its_task(opened: Scene) -> N
         hub.pass_time(REBROADCAST_S)
         hub.play(lambda: approvals(hub) == [NETWORKS[0].address])
         chain.seal(DEEPEST_REORGANISATION)
-        hub.play(lambda: not chain.waiting() and hub.is_up_to_date() and hub.has_nothing_left())
+        hub.play(lambda: not chain.waiting() and hub.is_up_to_date() and hub.is_outbox_empty())
         hub.stop_worker()
         reverted = [
-            receipt for _, receipt in chain.transactions(opened.first_block) if receipt["status"] == "0x0"
+            receipt for _, receipt in chain.transactions(initial.first_block) if receipt["status"] == "0x0"
         ]
         assert len(reverted) == 1
-        opened.require_rebuilt_projection(hub)
+        initial.assert_projection_rebuilds(hub)

@@ -18,7 +18,7 @@ from tests.chain.provider import Fault, running_provider
 from tests.faults.chain import from_state
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, DEEPEST_REORGANISATION, REBROADCAST_S, Hub, eventually
-from tests.faults.snapshot import Scene
+from tests.faults.snapshot import Snapshot
 
 ROUND_DEADLINE_S = 600.0
 FAILING = {"eth_sendRawTransaction", "eth_getTransactionReceipt", "eth_getBlockByNumber"}
@@ -31,10 +31,10 @@ NOWHERE = "http://127.0.0.1:9"
 @ON_SQLITE
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("fault", list(Fault), ids=lambda fault: fault.name.lower())
-def test_every_request_fails_once(opened: Scene, fault: Fault) -> None:
+def test_every_request_fails_once(initial: Snapshot, fault: Fault) -> None:
     with (
-        running_provider(opened.chain.anvil.rpc_url, fault=fault) as rpc,
-        opened.case(f"RPC, every request once: {fault}", rpc_url=rpc.url) as hub,
+        running_provider(initial.chain.anvil.rpc_url, fault=fault) as rpc,
+        initial.case(f"RPC, every request once: {fault}", rpc_url=rpc.url) as hub,
     ):
         hub.rpc_timeout_s = TIMEOUT_S if fault is Fault.SILENCE else None
         hub.start_worker()
@@ -43,7 +43,7 @@ def test_every_request_fails_once(opened: Scene, fault: Fault) -> None:
         assert hub.deaths == 0
         expected = {"eth_getLogs"} if fault is Fault.NO_LOGS else FAILING
         assert rpc.failed.keys() >= expected
-        opened.require_whole(hub)
+        initial.assert_consistent(hub)
 
 
 # --- two nodes
@@ -62,21 +62,21 @@ def warnings(hub: Hub) -> str:
     return json.dumps(hub.api.get("/readyz").json()["warnings"])
 
 
-def finish(scene: Scene, hub: Hub) -> None:
+def finish(snapshot: Snapshot, hub: Hub) -> None:
     """Play on, after the time in which the hub sends nothing again."""
     hub.pass_time(REBROADCAST_S)
     hub.play_to_the_end()
     assert hub.deaths == 0
-    scene.require_whole(hub)
+    snapshot.assert_consistent(hub)
 
 
 @ON_SQLITE
-def test_the_first_node_lags(scene: Scene, tmp_path: Path) -> None:
-    chain = scene.chain
+def test_the_first_node_lags(snapshot: Snapshot, tmp_path: Path) -> None:
+    chain = snapshot.chain
     with (
-        another_node(tmp_path, scene.saved(tmp_path)) as laggard,
-        scene.case(
-            f"RPC: the first node lags, {scene.phase}",
+        another_node(tmp_path, snapshot.saved(tmp_path)) as laggard,
+        snapshot.case(
+            f"RPC: the first node lags, {snapshot.phase}",
             rpc_url=laggard.rpc_url,
             second_rpc_url=chain.anvil.rpc_url,
         ) as hub,
@@ -86,37 +86,37 @@ def test_the_first_node_lags(scene: Scene, tmp_path: Path) -> None:
         chain.seal(MAX_LAG_BLOCKS + 1)
         hub.pass_time(CHECK_INTERVAL_S)
         eventually(lambda: "first RPC endpoint is" in warnings(hub))
-        finish(scene, hub)
+        finish(snapshot, hub)
 
 
 @ON_SQLITE
 @pytest.mark.parametrize("first", ["gone", "of another chain"])
-def test_the_first_node_is_of_no_use(scene: Scene, tmp_path: Path, first: str) -> None:
+def test_the_first_node_is_of_no_use(snapshot: Snapshot, tmp_path: Path, first: str) -> None:
     with (
-        another_node(tmp_path, None) as stranger,
-        scene.case(
-            f"RPC: the first node is {first}, {scene.phase}",
-            rpc_url=NOWHERE if first == "gone" else stranger.rpc_url,
-            second_rpc_url=scene.chain.anvil.rpc_url,
+        another_node(tmp_path, None) as other_chain,
+        snapshot.case(
+            f"RPC: the first node is {first}, {snapshot.phase}",
+            rpc_url=NOWHERE if first == "gone" else other_chain.rpc_url,
+            second_rpc_url=snapshot.chain.anvil.rpc_url,
         ) as hub,
     ):
         hub.start_worker()
         eventually(lambda: "first RPC endpoint" in warnings(hub))
-        finish(scene, hub)
+        finish(snapshot, hub)
 
 
 @ON_SQLITE
-def test_the_second_node_tells_another_story(scene: Scene, tmp_path: Path) -> None:
+def test_the_second_node_tells_another_story(snapshot: Snapshot, tmp_path: Path) -> None:
     with (
-        another_node(tmp_path, scene.saved(tmp_path)) as liar,
-        scene.case(f"RPC: the second node lies, {scene.phase}", second_rpc_url=liar.rpc_url) as hub,
+        another_node(tmp_path, snapshot.saved(tmp_path)) as liar,
+        snapshot.case(f"RPC: the second node lies, {snapshot.phase}", second_rpc_url=liar.rpc_url) as hub,
     ):
         hub.start_worker()
         # Both are deep enough for the block after the present one to be final, and not the same.
         liar.rpc("evm_increaseTime", 1)
         liar.mine(DEEPEST_REORGANISATION)
-        scene.chain.seal(DEEPEST_REORGANISATION)
+        snapshot.chain.seal(DEEPEST_REORGANISATION)
         hub.pass_time(CHECK_INTERVAL_S)
         eventually(lambda: "contradicts" in hub.api.get("/readyz").text)
         assert hub.api.get("/readyz").status_code == 503
-        finish(scene, hub)
+        finish(snapshot, hub)

@@ -5,17 +5,17 @@ from concurrent.futures import ThreadPoolExecutor
 from types import ModuleType
 
 from tests.hostile import hospital, network, stolen_token, unauthenticated
-from tests.hostile.attempts import Tally
-from tests.hostile.target import RunningCopy
+from tests.hostile.attempts import AttemptLog
+from tests.hostile.target import Target
 
 OVER_HTTP = (unauthenticated, stolen_token, network)
-EVERYBODY = (*OVER_HTTP, hospital)
+ALL_ATTACKERS = (*OVER_HTTP, hospital)
 
 
-def attack(copy: RunningCopy, attackers: Iterable[ModuleType], times: int) -> Tally:
+def attack(target: Target, attackers: Iterable[ModuleType], times: int) -> AttemptLog:
     """What they tried, each ``times`` over."""
-    tally = Tally()
+    log = AttemptLog()
     with ThreadPoolExecutor() as executor:
-        for attacking in [executor.submit(each.attack, copy, tally, times) for each in attackers]:
+        for attacking in [executor.submit(each.attack, target, log, times) for each in attackers]:
             attacking.result()
-    return tally
+    return log

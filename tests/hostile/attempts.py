@@ -15,31 +15,33 @@ class Attempt:
     attacker: str
     what: str
     refused: bool
-    answer: str
+    outcome: str
 
 
 @dataclass
-class Tally:
+class AttemptLog:
     """All that was tried; several attackers may write at the same time."""
 
     attempts: list[Attempt] = field(default_factory=list)
 
-    def note(self, attacker: str, what: str, *, refused: bool, answer: object) -> None:
+    def record(self, attacker: str, what: str, *, refused: bool, outcome: object) -> None:
         """Write down one attempt."""
-        self.attempts.append(Attempt(attacker, what, refused, str(answer)[:200]))
+        self.attempts.append(Attempt(attacker, what, refused, str(outcome)[:200]))
 
-    def judge(self, attacker: str, what: str, response: httpx.Response, *, may: bool = False) -> None:
+    def record_response(
+        self, attacker: str, what: str, response: httpx.Response, *, allowed: bool = False
+    ) -> None:
         """Write down a request: what is not allowed must be refused, and nothing may break the hub."""
-        refused = response.is_client_error or (may and response.is_success)
-        self.note(attacker, what, refused=refused, answer=f"{response.status_code} {response.text}")
+        refused = response.is_client_error or (allowed and response.is_success)
+        self.record(attacker, what, refused=refused, outcome=f"{response.status_code} {response.text}")
 
     @contextmanager
-    def no_answer_is_fine(self, attacker: str, what: str) -> Iterator[None]:
+    def closed_connection_counts_as_refusal(self, attacker: str, what: str) -> Iterator[None]:
         """A connection that the hub closes is a refusal too."""
         try:
             yield
         except httpx.TransportError as error:
-            self.note(attacker, what, refused=True, answer=repr(error))
+            self.record(attacker, what, refused=True, outcome=repr(error))
 
     @property
     def succeeded(self) -> list[Attempt]:
@@ -48,6 +50,8 @@ class Tally:
 
     def lines(self) -> list[str]:
         """For users: a line for each attacker."""
-        made = Counter(attempt.attacker for attempt in self.attempts)
+        total = Counter(attempt.attacker for attempt in self.attempts)
         refused = Counter(attempt.attacker for attempt in self.attempts if attempt.refused)
-        return [f"{name:<18} {count:>6} attempts, {refused[name]:>6} refused" for name, count in made.items()]
+        return [
+            f"{name:<18} {count:>6} attempts, {refused[name]:>6} refused" for name, count in total.items()
+        ]

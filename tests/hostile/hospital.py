@@ -10,24 +10,24 @@ from nvflare.fuel.flare_api.flare_api import new_secure_session
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.profile import NETWORK_NAMES
 from deploy.network.node_setup import ADMIN_KIT
-from tests.hostile.attempts import Tally
-from tests.hostile.target import RunningCopy
+from tests.hostile.attempts import AttemptLog
+from tests.hostile.target import Target
 from tests.support.federation import another_kit, own_listener
 from tier_local.provisioning.kit import Kit
 
 NAME = "hostile hospital"
-_ITSELF = "hospital-3"
+_ATTACKER_SITE = "hospital-3"
 _WORK_S = 300.0
 
 
-def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
+def attack(target: Target, log: AttemptLog, _times: int) -> None:
     """All messages that NVFlare knows, to a neighbour, the server and their processes of a running job.
 
     Once: the jobs of one round give no time for more.
     """
-    network, job = _running_job(copy)
-    federation = copy.layout.federation(network)
-    own, victim = another_kit(federation, network, _ITSELF), Kit.load(federation / HOSPITALS[0])
+    network, job = _running_job(target)
+    federation = target.layout.federation(network)
+    own, victim = another_kit(federation, network, _ATTACKER_SITE), Kit.load(federation / HOSPITALS[0])
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.support.hostile_hospital", own.folder, victim.name),
@@ -40,16 +40,16 @@ def attack(copy: RunningCopy, tally: Tally, _times: int) -> None:
         timeout=_WORK_S,
     )
     *attempts, read = json.loads(done.stdout)
-    tally.note(NAME, "read a file of the server's", refused=read == {"reads": ""}, answer=read)
+    log.record(NAME, "read a file of the server's", refused=read == {"reads": ""}, answer=read)
     for attempt in attempts:
         what = f"{attempt.get('what', 'dial')} to {attempt['to']} as {attempt['as']}"
         refused = attempt["reply"][0] not in ("ok", None)
-        tally.note(NAME, what, refused=refused, answer=attempt["reply"])
+        log.record(NAME, what, refused=refused, answer=attempt["reply"])
 
 
-def _running_job(copy: RunningCopy) -> tuple[str, str]:
+def _running_job(target: Target) -> tuple[str, str]:
     """A network that is at work on a round, and the number of its job."""
-    kits = {name: Kit.load(copy.layout.network(name) / ADMIN_KIT) for name in NETWORK_NAMES}
+    kits = {name: Kit.load(target.layout.network(name) / ADMIN_KIT) for name in NETWORK_NAMES}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S
     try:

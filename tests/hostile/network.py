@@ -8,47 +8,49 @@ from contracts.protocol.governance_actions import Dismiss, GovernanceAction, Gov
 from contracts.protocol.messages import Approval, Domain, Revocation, Rotation
 from contracts.protocol.terms import Terms
 from orchestrator.web.access import permissions
-from tests.hostile.attempts import Tally
-from tests.hostile.target import HOSTILE, VICTIM, RunningCopy
+from tests.hostile.attempts import AttemptLog
+from tests.hostile.target import HOSTILE, VICTIM, Target
 from tier_global.keys import SigningKey
 
 NAME = "hostile network"
 ADDRESS = "127.0.0.68"
-OF_ITS_OWN = frozenset({"get_current_token", "revoke_current_token", "create_ticket"})
+SELF_SERVICE_OPERATIONS = frozenset({"get_current_token", "revoke_current_token", "create_ticket"})
 """They say nothing about others; the second would end the attack."""
 SECRET_SITE = "ward that nobody else may know of"
 
 
-def attack(copy: RunningCopy, tally: Tally, times: int) -> None:
+def attack(target: Target, log: AttemptLog, times: int) -> None:
     """Acts for another network, reads what only that may read, and has the hub pay without end."""
-    victim = copy.node(VICTIM).address
-    with copy.operator(VICTIM) as operator:
+    victim = target.node(VICTIM).address
+    with target.operator(VICTIM) as operator:
         sites = {"sites": [{"name": SECRET_SITE}]}
         operator.put(f"/v1/nodes/{victim}/sites", json=sites).raise_for_status()
-    with copy.operator(HOSTILE, ADDRESS) as client:
+    with target.operator(HOSTILE, ADDRESS) as client:
         for _ in range(times):
-            for operation in copy.operations():
-                if operation.name in OF_ITS_OWN or operation.name == "follow_events":
+            for operation in target.operations():
+                if operation.name in SELF_SERVICE_OPERATIONS or operation.name == "follow_events":
                     continue
-                answer = client.request(operation.method, operation.path, json=operation.example)
+                response = client.request(operation.method, operation.path, json=operation.example)
                 reads = operation.method in ("GET", "HEAD")
-                may = operation.name in permissions.OPEN_OPERATIONS or (
+                allowed = operation.name in permissions.OPEN_OPERATIONS or (
                     reads and "operator" in permissions.ALLOWED[operation.name]
                 )
-                tally.judge(NAME, operation.name, answer, may=may or operation.name == "create_token")
-                if SECRET_SITE in answer.text:
-                    tally.note(NAME, f"read by {operation.name}", refused=False, answer=answer.text)
-            for path, body in _forged(copy, victim):
-                tally.judge(NAME, path, client.post(path, json=body))
-            for path, body in _idle(copy):
-                answer = client.post(path, json=body)
-                tally.note(NAME, path, refused="nothing_changes" in answer.text, answer=answer.text)
+                log.record_response(
+                    NAME, operation.name, response, allowed=allowed or operation.name == "create_token"
+                )
+                if SECRET_SITE in response.text:
+                    log.record(NAME, f"read by {operation.name}", refused=False, response=response.text)
+            for path, body in _forged(target, victim):
+                log.record_response(NAME, path, client.post(path, json=body))
+            for path, body in _no_op_messages(target):
+                response = client.post(path, json=body)
+                log.record(NAME, path, refused="nothing_changes" in response.text, response=response.text)
 
 
-def _idle(copy: RunningCopy) -> Iterator[tuple[str, dict[str, object]]]:
+def _no_op_messages(target: Target) -> Iterator[tuple[str, dict[str, object]]]:
     """Its own messages, well signed, which would cost the relayer gas and change nothing."""
-    domain = Deployment.parse(copy.layout.deployment.read_bytes()).registry_domain
-    key, node = copy.key(HOSTILE), copy.node(HOSTILE).address
+    domain = Deployment.parse(target.layout.deployment.read_bytes()).registry_domain
+    key, node = target.key(HOSTILE), target.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
     yield f"/v1/nodes/{node}/rotations", _signed(Rotation(node=node, signer=node, **late), domain, key)
 
@@ -57,12 +59,12 @@ def _signed(message: Approval | Revocation | Rotation, domain: Domain, key: Sign
     return {"message": message.model_dump(mode="json"), "signature": message.sign(domain, key.reveal())}
 
 
-def _forged(copy: RunningCopy, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
+def _forged(target: Target, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
     """Messages in the victim's name and an order in the council's, signed with the attacker's key."""
-    deployment = Deployment.parse(copy.layout.deployment.read_bytes())
-    key, other = copy.key(HOSTILE), copy.node(HOSTILE).address
+    deployment = Deployment.parse(target.layout.deployment.read_bytes())
+    key, other = target.key(HOSTILE), target.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
-    with copy.admin() as admin:
+    with target.admin() as admin:
         terms = Terms.parse(admin.get("/v1/tasks/1").raise_for_status().json()["terms"])
         members = admin.get("/v1/council").raise_for_status().json()["members"]
     rotation = Rotation(node=victim, signer=other, **late)

@@ -30,19 +30,21 @@ _DESCRIPTION = REPOSITORY / "docs/openapi.json"
 
 
 @dataclass(frozen=True)
-class Toll:
+class ResourceUsage:
     """What the hub holds and has paid."""
 
     memory_mb: float
     rows: int
     gas: int
 
-    def __sub__(self, before: "Toll") -> "Toll":
-        return Toll(self.memory_mb - before.memory_mb, self.rows - before.rows, self.gas - before.gas)
+    def __sub__(self, before: "ResourceUsage") -> "ResourceUsage":
+        return ResourceUsage(
+            self.memory_mb - before.memory_mb, self.rows - before.rows, self.gas - before.gas
+        )
 
 
 @dataclass(frozen=True)
-class RunningCopy:
+class Target:
     """A run of the demo that goes on meanwhile."""
 
     layout: RunLayout
@@ -81,7 +83,7 @@ class RunningCopy:
         places = {"node": self.node(VICTIM).address, "digest": "0x" + "00" * 32}
         return operations(json.loads(_DESCRIPTION.read_bytes()), places)
 
-    def toll(self) -> Toll:
+    def resource_usage(self) -> ResourceUsage:
         """What the hub's process holds, what its database keeps, and what it has paid for relaying."""
         with sqlite3.connect(f"file:{self.layout.database}?mode=ro", uri=True, timeout=TIMEOUT_S) as database:
             tables = [
@@ -89,7 +91,7 @@ class RunningCopy:
             ]
             rows = sum(database.execute(f'select count(*) from "{name}"').fetchone()[0] for name in tables)
         memory_bytes = sum(process.memory_info().rss for process in self._hub_processes())
-        return Toll(memory_bytes / 1e6, rows, self._gas())
+        return ResourceUsage(memory_bytes / 1e6, rows, self._gas())
 
     def _gas(self) -> int:
         with self.admin() as admin:
@@ -137,7 +139,7 @@ def read_until(output: Iterable[bytes], marker: str) -> str:
     raise AssertionError(f"the demo ended: {text}")
 
 
-def wait_for_hub(layout: RunLayout, output: Iterable[bytes]) -> RunningCopy:
+def wait_for_hub(layout: RunLayout, output: Iterable[bytes]) -> Target:
     """Wait until all networks are admitted and the demo has printed how to sign in."""
     text = read_until(output, "tokens/auditor")
-    return RunningCopy(layout, HubAddresses.load(layout.ports).hub_url, text)
+    return Target(layout, HubAddresses.load(layout.ports).hub_url, text)

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from deploy.demo.layout import RunLayout
-from tests.hostile.attack import EVERYBODY, attack
+from tests.hostile.attack import ALL_ATTACKERS, attack
 from tests.hostile.target import running_demo, wait_for_hub
 
 TIMES = 3
@@ -32,12 +32,12 @@ def test_a_round_ends_well_under_attack(
     tmp_path: Path, demo: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert demo.stdout is not None
-    copy = wait_for_hub(RunLayout(tmp_path / "run"), demo.stdout)
-    before = copy.toll()
-    tally = attack(copy, EVERYBODY, TIMES)
-    cost = copy.toll() - before
+    target = wait_for_hub(RunLayout(tmp_path / "run"), demo.stdout)
+    before = target.resource_usage()
+    log = attack(target, ALL_ATTACKERS, TIMES)
+    cost = target.resource_usage() - before
     with capsys.disabled():
-        sys.stdout.write("\n".join(("", *tally.lines(), str(cost), "")))
+        sys.stdout.write("\n".join(("", *log.lines(), str(cost), "")))
     output = demo.communicate()[0].decode()
     assert demo.returncode == 0, output
     report = json.loads((tmp_path / "run" / "report.json").read_text())
@@ -46,7 +46,7 @@ def test_a_round_ends_well_under_attack(
         proposal["standing"] == "accepted" for entry in report["rounds"] for proposal in entry["proposals"]
     )
     assert report["verified"] is True
-    assert tally.succeeded == []
+    assert log.succeeded == []
     assert cost.memory_mb < MAX_MEMORY_MB
     assert cost.rows < MAX_ROWS
     assert cost.gas < MAX_GAS

@@ -5,8 +5,8 @@ import socket
 from contextlib import ExitStack
 
 from orchestrator.web.access import permissions
-from tests.hostile.attempts import Tally
-from tests.hostile.target import RunningCopy
+from tests.hostile.attempts import AttemptLog
+from tests.hostile.target import Target
 
 NAME = "stranger"
 ADDRESS = "127.0.0.66"
@@ -18,22 +18,22 @@ JUNK = (
 )
 
 
-def attack(copy: RunningCopy, tally: Tally, times: int) -> None:
+def attack(target: Target, log: AttemptLog, times: int) -> None:
     """Every operation without a token and with a made-up one, and what is no request at all."""
     for _ in range(times):
         for token in (None, secrets.token_urlsafe(32)):
-            with copy.client(token, ADDRESS) as client:
-                for operation in copy.operations():
-                    with tally.no_answer_is_fine(NAME, operation.name):
-                        answer = client.request(operation.method, operation.path, json=operation.example)
-                        may = operation.name in permissions.OPEN_OPERATIONS
-                        tally.judge(NAME, operation.name, answer, may=may)
-        _send_junk(copy, tally)
+            with target.client(token, ADDRESS) as client:
+                for operation in target.operations():
+                    with log.closed_connection_counts_as_refusal(NAME, operation.name):
+                        response = client.request(operation.method, operation.path, json=operation.example)
+                        allowed = operation.name in permissions.OPEN_OPERATIONS
+                        log.record_response(NAME, operation.name, response, allowed=allowed)
+        _send_junk(target, log)
 
 
-def _send_junk(copy: RunningCopy, tally: Tally) -> None:
+def _send_junk(target: Target, log: AttemptLog) -> None:
     """Half-sent requests, all open at once; meanwhile a member is answered."""
-    host, port = copy.hub_url.removeprefix("http://").split(":")
+    host, port = target.hub_url.removeprefix("http://").split(":")
     with ExitStack() as stack:
         for junk in JUNK * 50:
             connection = stack.enter_context(
@@ -42,7 +42,7 @@ def _send_junk(copy: RunningCopy, tally: Tally) -> None:
             try:
                 connection.sendall(junk)
             except OSError:
-                tally.note(NAME, "junk", refused=True, answer="closed")
-        with copy.admin() as admin:
-            answer = admin.get("/v1/nodes")
-            tally.note(NAME, "keep a member out", refused=answer.is_success, answer=answer.status_code)
+                log.record(NAME, "junk", refused=True, response="closed")
+        with target.admin() as admin:
+            response = admin.get("/v1/nodes")
+            log.record(NAME, "keep a member out", refused=response.is_success, response=response.status_code)

@@ -37,11 +37,11 @@ from tests.support.node_settings import set_settings, settings_in
 pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(1500)]
 
 HUB = "hub"
-ANSWER_S = 90
+REPLY_TIMEOUT_S = 90
 """How long a network waits for a hospital that need not answer."""
 STEP_S = 400.0
 END_S = 1_000.0
-NOTICED = "Connection attempt failed"
+CONNECTION_FAILED = "Connection attempt failed"
 RESTARTED = "; restarting in"
 
 
@@ -83,7 +83,7 @@ class Run:
         """What a hospital writes about the job it is at."""
         return self.layout.federation(network) / hospital / name
 
-    def is_measuring(self) -> bool:
+    def is_evaluating(self) -> bool:
         """Whether a hospital measures adapters on its records now."""
         files = (
             self.site_file(network, hospital, "progress.json")
@@ -96,16 +96,16 @@ class Run:
         """There is one: five roles for four networks."""
         drawn = self.round()
         both = set(drawn["proposers"]) & set(drawn["voters"])
-        return next(name for name in NETWORK_NAMES if self.address_of(name) in both)
+        return next(name for name in NETWORK_NAMES if self.node_address(name) in both)
 
-    def address_of(self, network: str) -> str:
+    def node_address(self, network: str) -> str:
         """The account of a network's node."""
         address: str = settings_in(self.layout.node_settings(network))["address"]
         return address
 
-    def proposal_of(self, network: str) -> Any:
+    def find_proposal(self, network: str) -> Any:
         """What a network proposed; None before its seal is opened."""
-        address = self.address_of(network)
+        address = self.node_address(network)
         return next((each for each in self.round()["proposals"] if each["node"] == address), None)
 
     def collegium(self, *arguments: str) -> Any:
@@ -124,13 +124,13 @@ class Run:
     def node_log(self, network: str) -> str:
         return (self.layout.logs / f"node-{network}.log").read_text(errors="replace")
 
-    def let_the_slow_be_left_out(self) -> None:
+    def allow_missing_sites(self) -> None:
         """As who runs a network would: a round needs one hospital, and waits a while for the other."""
         for name in NETWORK_NAMES:
             file = self.layout.node_settings(name)
             self.until(file.exists, f"the file of {name}")
-            patient = {"min_sites": 1, "reply_timeout_seconds": ANSWER_S}
-            set_settings(file, network=settings_in(file)["network"] | patient)
+            lenient = {"min_sites": 1, "reply_timeout_seconds": REPLY_TIMEOUT_S}
+            set_settings(file, network=settings_in(file)["network"] | lenient)
 
 
 @pytest.fixture
@@ -139,7 +139,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     layout = RunLayout(tmp_path / "run")
     layout.make()
     hospitals = {
-        (name, hospital): host_of(name, hospital) for name in NETWORK_NAMES for hospital in HOSPITALS
+        (name, hospital): host_name(name, hospital) for name in NETWORK_NAMES for hospital in HOSPITALS
     }
     with (
         NetworkHosts.create(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
@@ -171,25 +171,26 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
 
 def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     hosts = run.hosts
-    run.let_the_slow_be_left_out()
+    run.allow_missing_sites()
     run.until(lambda: run.round().get("phase") == "training", "the training")
     network, hospital = run.network_that_proposes_and_votes(), HOSPITALS[-1]
-    host = host_of(network, hospital)
+    host = host_name(network, hospital)
 
     run.until(run.site_file(network, hospital, "process").exists, f"{host} to be at work")
     hosts.cut(host)
-    run.until(lambda: run.proposal_of(network) is not None, f"{network} to propose without {host}")
-    report = json.loads(run.artifact(run.proposal_of(network)["report_digest"]).read_bytes())
+    run.until(lambda: run.find_proposal(network) is not None, f"{network} to propose without {host}")
+    report = json.loads(run.artifact(run.find_proposal(network)["report_digest"]).read_bytes())
     assert (report["sites"], report["sites_left_out"]) == (len(HOSPITALS) - 1, {hospital: "no reply"})
     hosts.heal(host)
 
-    run.until(run.is_measuring, "a hospital to measure")
+    run.until(run.is_evaluating, "a hospital to measure")
     assert run.round()["phase"] == "committing"
-    complaints = {name: run.node_log(name).count(NOTICED) for name in NETWORK_NAMES}
+    complaints = {name: run.node_log(name).count(CONNECTION_FAILED) for name in NETWORK_NAMES}
     hosts.cut(HUB)
     for name, before in complaints.items():
         run.until(
-            lambda name=name, before=before: run.node_log(name).count(NOTICED) > before, f"{name} to notice"
+            lambda name=name, before=before: run.node_log(name).count(CONNECTION_FAILED) > before,
+            f"{name} to notice",
         )
     hosts.heal(HUB)
 
@@ -205,7 +206,7 @@ def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     assert not any(RESTARTED in run.node_log(name) for name in NETWORK_NAMES)
 
 
-def host_of(network: str, hospital: str) -> str:
+def host_name(network: str, hospital: str) -> str:
     return f"{network}-{hospital}"
 
 

@@ -23,12 +23,12 @@ pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]
 NETWORK = "network"
 STEPS = 300
 """So many that a training which has begun is not over when its cable is cut."""
-ANSWER_S = 60
+REPLY_TIMEOUT_S = 60
 DEADLINE_S = 200.0
 
 
 @dataclass(frozen=True)
-class Scene:
+class SplitNetwork:
     """A federation, and the hosts on which it runs."""
 
     hosts: NetworkHosts
@@ -37,7 +37,9 @@ class Scene:
 
     def begin_round(self, name: str) -> "Round":
         """Ask for a round, at the network's host; it needs one hospital, and waits a while for the other."""
-        network = self.federation.network_file(f"{name}.json", min_sites=1, reply_timeout_seconds=ANSWER_S)
+        network = self.federation.network_file(
+            f"{name}.json", min_sites=1, reply_timeout_seconds=REPLY_TIMEOUT_S
+        )
         out = self.folder / name
         arguments = self.federation.world.job("train", out, "--purpose", name)
         arguments[arguments.index("--network") + 1] = str(network)
@@ -54,14 +56,14 @@ class Round:
 
     def report(self) -> dict[str, Any]:
         """The report, when the round has ended well."""
-        _, said = self.process.communicate(timeout=DEADLINE_S)
-        assert self.process.returncode == 0, said
+        _, output = self.process.communicate(timeout=DEADLINE_S)
+        assert self.process.returncode == 0, output
         report: dict[str, Any] = json.loads((self.folder / "report.json").read_bytes())
         return report
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def split(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SplitNetwork]:
     folder = tmp_path_factory.mktemp("hosts")
     world = make_world(folder).with_steps(STEPS)
     with NetworkHosts.create(NETWORK, *SITES) as hosts:
@@ -75,25 +77,25 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
                     federation.start(site)
             with hosts[NETWORK].entered():
                 until(lambda: federation.connected_sites() == list(SITES), DEADLINE_S, "both sites")
-            yield Scene(hosts, federation, folder)
+            yield SplitNetwork(hosts, federation, folder)
             assert all(process.poll() is None for process in federation.processes.values())
         finally:
             federation.stop()
 
 
-def is_training(scene: Scene, site: str) -> bool:
-    progress = scene.federation.progress_of(site)
+def is_training(split: SplitNetwork, site: str) -> bool:
+    progress = split.federation.progress_of(site)
     return progress is not None and progress.stage is Stage.TRAINING and 0 < progress.done < progress.total
 
 
-def test_a_hospital_that_is_cut_off_in_mid_round_is_left_out_and_comes_back(scene: Scene) -> None:
-    without = scene.begin_round("without")
-    until(lambda: is_training(scene, "hospital-2"), DEADLINE_S, "hospital-2 to train")
-    scene.hosts.cut("hospital-2")
+def test_a_hospital_that_is_cut_off_in_mid_round_is_left_out_and_comes_back(split: SplitNetwork) -> None:
+    without = split.begin_round("without")
+    until(lambda: is_training(split, "hospital-2"), DEADLINE_S, "hospital-2 to train")
+    split.hosts.cut("hospital-2")
     report = without.report()
     assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
 
-    scene.hosts.heal("hospital-2")
-    until(lambda: scene.hosts.has_caught_up("hospital-2"), DEADLINE_S, "TCP to find the way again")
-    report = scene.begin_round("with").report()
+    split.hosts.heal("hospital-2")
+    until(lambda: split.hosts.has_caught_up("hospital-2"), DEADLINE_S, "TCP to find the way again")
+    report = split.begin_round("with").report()
     assert (report["sites"], report["sites_left_out"]) == (2, {})

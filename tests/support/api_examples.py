@@ -30,7 +30,7 @@ def round_with(**fields: object) -> RoundResponse:
     )
 
 
-def round_of(task: int, round_number: int, view: RoundView) -> RoundResponse:
+def build_round_response(task: int, round_number: int, view: RoundView) -> RoundResponse:
     """What a coordinator reads of a round, as the hub would show this view of the chain."""
     same = ("phase", "parent_digest", "context", "deadline_unix_s", "proposers", "voters")
     return round_with(

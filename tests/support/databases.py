@@ -52,12 +52,12 @@ class PostgresqlDatabases:
     def __init__(self, pool: DatabasePool) -> None:
         self._pool = pool
         self._taken: list[str] = []
-        self._made: list[str] = []
+        self._created: list[str] = []
 
     def empty(self, folder: Path) -> str:
         """A database made for this test."""
-        self._made.append(self._pool.server.create_database())
-        return self._pool.server.url(self._made[-1])
+        self._created.append(self._pool.server.create_database())
+        return self._pool.server.url(self._created[-1])
 
     def new(self, folder: Path) -> str:
         """One that was migrated once, and emptied since."""
@@ -66,7 +66,7 @@ class PostgresqlDatabases:
 
     def close(self) -> None:
         """Drop what was made, empty what was taken."""
-        for name in self._made:
+        for name in self._created:
             self._pool.server.drop_database(name)
         for name in self._taken:
             self._pool.give_back(name)

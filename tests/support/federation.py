@@ -89,14 +89,14 @@ class Federation:
             stderr=(kit.folder / "serve.log").open("ab"),
         )
 
-    def times_let_in(self, site: str) -> int:
+    def connection_count(self, site: str) -> int:
         """How often the server has let a site in so far."""
         log = self.kits["server"].folder / "log.txt"
         return log.read_text().count(f"New client {site}@") if log.exists() else 0
 
-    def all_sites_are_in(self) -> bool:
+    def all_sites_connected(self) -> bool:
         """Whether the server has let all sites in."""
-        return all(self.times_let_in(site) for site in self.sites)
+        return all(self.connection_count(site) for site in self.sites)
 
     def freeze(self, name: str, signal_number: signal.Signals = signal.SIGSTOP) -> list[int]:
         """Send all processes that serve a kit a signal; their numbers."""

@@ -111,7 +111,7 @@ class FlowerRig:
             ],
             self.coordinator_environment,
         )
-        until(self._superlink_answers, START_TIMEOUT_S, "the SuperLink")
+        until(self._superlink_responds, START_TIMEOUT_S, "the SuperLink")
 
     @property
     def proxy_settings(self) -> ProxySettings:
@@ -178,7 +178,7 @@ class FlowerRig:
             if "tier_global.supernode.daemon" in _command_line(child)
         ]
 
-    def answering_pids(self, name: str) -> list[int]:
+    def message_handler_pids(self, name: str) -> list[int]:
         """The processes that answer a node's messages: the one that waits for them first, then its forks."""
         return [
             child.pid
@@ -253,7 +253,7 @@ class FlowerRig:
             "--enable-supernode-auth",
         )
 
-    def _superlink_answers(self) -> bool:
+    def _superlink_responds(self) -> bool:
         assert self.daemons["superlink"].poll() is None, self.log_of("superlink")
         try:
             if self.tls is None:

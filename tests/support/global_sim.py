@@ -43,8 +43,8 @@ from contracts.protocol.views import (
     VoteView,
 )
 from contracts.task import TaskSpec
-from tests.chain.wallets import account_that_signed
-from tests.support.api_examples import round_of
+from tests.chain.wallets import recover_account
+from tests.support.api_examples import build_round_response
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
@@ -189,8 +189,10 @@ class SimRound:
                     self.tallies = {each.node: each for each in tallies}
                 self._enter(settlement.phase_after_tally(self.tallies.values(), len(self.proposers)))
             case Phase.ATTESTING if late or self.attestations.keys() == set(self.voters):
-                said = [(each.aggregate_digest, each.score_micronats) for each in self.attestations.values()]
-                self._enter(settlement.decide_outcome(said, len(self.voters))[0])
+                attested = [
+                    (each.aggregate_digest, each.score_micronats) for each in self.attestations.values()
+                ]
+                self._enter(settlement.decide_outcome(attested, len(self.voters))[0])
 
     def _enter(self, phase: Phase) -> None:
         if phase.closed:
@@ -339,7 +341,7 @@ class SimHub:
         if chain.phase is Phase.OPENING:
             chain.openings |= self.held
         chain.advance()
-        return round_of(task, round_number, chain.round(task, round_number))
+        return build_round_response(task, round_number, chain.round(task, round_number))
 
     def spec_digest(self, task: int) -> str:
         return self.chain.spec.digest
@@ -349,7 +351,7 @@ class SimHub:
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         owner = self.chain.wallets.get(self.chain.nodes[node])
-        return owner is not None and account_that_signed(digest, signature) == owner
+        return owner is not None and recover_account(digest, signature) == owner
 
     def has_artifact(self, digest: str) -> bool:
         return digest in self.chain.artifacts
@@ -403,14 +405,14 @@ class SimHub:
         self.submitted.append(message)
 
 
-def level_of(data: bytes) -> float:
+def adapter_level(data: bytes) -> float:
     """How far an adapter has come: the mean of its first tensor."""
     return float(load(bytes(data))["layer.a"].mean(dtype=np.float64))
 
 
 def loss_nats(data: bytes) -> float:
     """Falls towards level 1. Far from there the model is ruined, and more poison need not make it worse."""
-    distance = abs(1 - level_of(data))
+    distance = abs(1 - adapter_level(data))
     return distance if distance < 5 else 9 + 100 / distance if distance < 1e20 else math.nan
 
 
@@ -431,7 +433,7 @@ class SimInner:
         self.jobs["train"] += 1
         # Training again does not give the same adapter, as on real machines.
         adapter = make_adapter(
-            1000 * self.seed + self.jobs["train"], level_of(job.parent.read_bytes()) + self.step
+            1000 * self.seed + self.jobs["train"], adapter_level(job.parent.read_bytes()) + self.step
         )
         self.crash.at("after the work")
         return TrainingResult(adapter=adapter, report=b'{"kind": "train"}')

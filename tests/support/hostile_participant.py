@@ -47,53 +47,55 @@ from nvflare.private.fed.utils.fed_utils import fobs_initialize
 from nvflare.private.scheduler_constants import ShareableHeader
 
 from tests.support.federation import NETWORK
-from tests.support.hostile_hospital import Hostile, repeated_cookie, written_as_a_data_class
+from tests.support.hostile_hospital import HostileSite, encode_as_dataclass, repeated_cookie
 from tier_local.nvflare_patches.message_rules import STREAM, STREAM_ACK
 from tier_local.provisioning.kit import Kit
 
 FORGED = "[E:forged]"
 """How a line begins that no log of the server's may have."""
 
-_ORDER = "order"
+_COMMAND = "order"
 _SECONDS = 10.0
 _JOB_SECONDS = 60.0
 _TRY_AGAIN_SECONDS = 0.1
-_AT_A_TIME = 12
+_CONCURRENCY = 12
 
 
-class Willing(Hostile):
+class HostileParticipant(HostileSite):
     """Says yes to each order, but for the attack on its answers."""
 
-    def __init__(self, kit: Kit, spoils: str | None, spoil: Callable[["Willing", Message], None]) -> None:
+    def __init__(
+        self, kit: Kit, spoils: str | None, spoil: Callable[["HostileParticipant", Message], None]
+    ) -> None:
         self._spoils, self._spoil = spoils, spoil
         self._jobs: queue.SimpleQueue[str] = queue.SimpleQueue()
-        self.told: list[Any] = []
+        self.replies: list[Any] = []
         super().__init__(kit, "hospital-1")
-        self.site.core_cell.add_outgoing_reply_filter("*", "*", self._spoil_answer)
+        self.site.core_cell.add_outgoing_reply_filter("*", "*", self._spoil_reply)
 
-    def answer_order(self, order: Message) -> Message:
+    def handle_command(self, command: Message) -> Message:
         """Yes."""
-        topic, answer = order.payload.topic, admin_defs.ok_reply()
+        topic, reply = command.payload.topic, admin_defs.ok_reply()
         if topic == TrainingTopic.CHECK_RESOURCE:
-            self._jobs.put(order.payload.get_header(RequestHeader.JOB_ID))
+            self._jobs.put(command.payload.get_header(RequestHeader.JOB_ID))
             can = Shareable()
             can.set_header(ShareableHeader.IS_RESOURCE_ENOUGH, True)
             can.set_header(ShareableHeader.RESOURCE_RESERVE_TOKEN, "T")
-            answer = admin_defs.Message("reply", can)
-        return new_cell_message({_ORDER: topic}, answer)
+            reply = admin_defs.Message("reply", can)
+        return new_cell_message({_COMMAND: topic}, reply)
 
-    def _spoil_answer(self, answer: Message) -> None:
-        order = answer.headers.pop(_ORDER, None)
-        if order is not None and order == self._spoils:
-            self._spoil(self, answer)
-            self.told.append(order)
+    def _spoil_reply(self, reply: Message) -> None:
+        command = reply.headers.pop(_COMMAND, None)
+        if command is not None and command == self._spoils:
+            self._spoil(self, reply)
+            self.replies.append(command)
 
     def join_job(self) -> None:
         """Be there when the server's process of the next job is."""
-        self.take_aim(self._jobs.get(timeout=_JOB_SECONDS))
+        self.connect_to_job(self._jobs.get(timeout=_JOB_SECONDS))
         end = time.monotonic() + _JOB_SECONDS
         heard = (CellReturnCode.OK, CellReturnCode.UNAUTHENTICATED)
-        while self.say(ReservedTopic.SYNC_RUNNER, seconds=1.0)[0] not in heard and time.monotonic() < end:
+        while self.send(ReservedTopic.SYNC_RUNNER, seconds=1.0)[0] not in heard and time.monotonic() < end:
             time.sleep(_TRY_AGAIN_SECONDS)
 
     def said(self, code: str | None = None, run: str | None = None, **headers: Any) -> Shareable:
@@ -109,7 +111,7 @@ class Willing(Hostile):
             said.set_header(name, value)
         return said
 
-    def say(
+    def send(
         self, topic: str, what: Shareable | bytes | None = None, seconds: float = _SECONDS
     ) -> tuple[Any, Any]:
         """Say it to the server's process of the job, bytes as they are; how that ended, and the answer."""
@@ -119,25 +121,25 @@ class Willing(Hostile):
             if isinstance(what, bytes)
             else new_cell_message({}, self.said() if what is None else what)
         )
-        answer = self.job.send_request(
+        reply = self.job.send_request(
             channel=CellChannel.SERVER_COMMAND if is_command else CellChannel.AUX_COMMUNICATION,
             topic=topic,
             target=f"server.{self.job_id}",
             request=request,
             timeout=seconds,
         )
-        return answer.get_header(MessageHeaderKey.RETURN_CODE), answer.payload
+        return reply.get_header(MessageHeaderKey.RETURN_CODE), reply.payload
 
-    def say_as_site(self, topic: str, what: Any, **headers: Any) -> Any:
+    def send_as_site(self, topic: str, what: Any, **headers: Any) -> Any:
         """Say it to the server itself; how that ended."""
-        answer = self.site.send_request(
+        reply = self.site.send_request(
             channel=CellChannel.SERVER_MAIN,
             topic=topic,
             target="server",
             request=new_cell_message({CellMessageHeaderKeys.PROJECT_NAME: NETWORK, **headers}, what),
             timeout=_SECONDS,
         )
-        return answer.get_header(MessageHeaderKey.RETURN_CODE)
+        return reply.get_header(MessageHeaderKey.RETURN_CODE)
 
     def fail_at(self, task: Shareable) -> Any:
         """Answer a task by a failure; its name, which says whether it is one."""
@@ -145,52 +147,52 @@ class Willing(Hostile):
         if name not in (SpecialTaskName.END_RUN, SpecialTaskName.TRY_AGAIN):
             failure = self.said(ReturnCode.EXECUTION_EXCEPTION, **{FLContextKey.TASK_NAME: name})
             failure.set_cookie_jar(task.get_cookie_jar())
-            self.say(ServerCommandNames.SUBMIT_UPDATE, failure)
+            self.send(ServerCommandNames.SUBMIT_UPDATE, failure)
         return name
 
     def fail_at_tasks(self) -> None:
         """Until there are none."""
         end = time.monotonic() + _JOB_SECONDS
         while time.monotonic() < end:
-            code, task = self.say(ServerCommandNames.GET_TASK)
+            code, task = self.send(ServerCommandNames.GET_TASK)
             if code != CellReturnCode.OK or self.fail_at(task) == SpecialTaskName.END_RUN:
                 return
             time.sleep(_TRY_AGAIN_SECONDS)
 
 
-def _without_headers(_hospital: Willing, answer: Message) -> None:
-    answer.payload.headers = None
+def _without_headers(_hospital: HostileParticipant, reply: Message) -> None:
+    reply.payload.headers = None
 
 
-def _without_a_body(_hospital: Willing, answer: Message) -> None:
-    del answer.payload.body
+def _without_a_body(_hospital: HostileParticipant, reply: Message) -> None:
+    del reply.payload.body
 
 
-def _as_goodbye(_hospital: Willing, answer: Message) -> None:
-    answer.payload = 7
-    answer.add_headers({MessageHeaderKey.CHANNEL: CellChannel.CELLNET, MessageHeaderKey.TOPIC: "bye"})
+def _as_goodbye(_hospital: HostileParticipant, reply: Message) -> None:
+    reply.payload = 7
+    reply.add_headers({MessageHeaderKey.CHANNEL: CellChannel.CELLNET, MessageHeaderKey.TOPIC: "bye"})
 
 
-def _as_undelivered(hospital: Willing, answer: Message) -> None:
-    answer.payload = 7
+def _as_undelivered(hospital: HostileParticipant, reply: Message) -> None:
+    reply.payload = 7
     sent = {
         MessageHeaderKey.DESTINATION: hospital.site.get_fqcn(),
         MessageHeaderKey.MSG_TYPE: MessageType.REQ,
         MessageHeaderKey.CHANNEL: CellChannel.CLIENT_MAIN,
         MessageHeaderKey.TOPIC: CellChannel.CLIENT_MAIN,
     }
-    answer.add_headers(
+    reply.add_headers(
         {MessageHeaderKey.MSG_TYPE: MessageType.RETURN, MessageHeaderKey.ORIGINAL_HEADERS: sent}
     )
 
 
-def _after_signing_out(hospital: Willing, _answer: Message) -> None:
+def _after_signing_out(hospital: HostileParticipant, _reply: Message) -> None:
     gone = Shareable()
     gone.set_peer_context(FLContext())
-    hospital.say_as_site(CellChannelTopic.Quit, gone)
+    hospital.send_as_site(CellChannelTopic.Quit, gone)
 
 
-ANSWERS: dict[str, tuple[str, Callable[[Willing, Message], None]]] = {
+REPLY_ATTACKS: dict[str, tuple[str, Callable[[HostileParticipant, Message], None]]] = {
     "deployed-without-headers": (TrainingTopic.DEPLOY, _without_headers),
     "started-without-a-body": (TrainingTopic.START_JOB, _without_a_body),
     "deployed-as-a-goodbye": (TrainingTopic.DEPLOY, _as_goodbye),
@@ -200,83 +202,83 @@ ANSWERS: dict[str, tuple[str, Callable[[Willing, Message], None]]] = {
 """Attacks by the answer to an order of the server's."""
 
 
-def _fatal_return_code(hospital: Willing) -> None:
+def _fatal_return_code(hospital: HostileParticipant) -> None:
     failure = hospital.said(ReturnCode.UNSAFE_JOB)
-    hospital.told.append(hospital.say(ServerCommandNames.SUBMIT_UPDATE, failure)[0])
+    hospital.replies.append(hospital.send(ServerCommandNames.SUBMIT_UPDATE, failure)[0])
 
 
-def _way_of_writing(hospital: Willing) -> None:
-    value = written_as_a_data_class(DataKind)
-    hospital.told.append(hospital.say(ReservedTopic.SYNC_RUNNER, value)[0])
+def _unexpected_decomposer(hospital: HostileParticipant) -> None:
+    value = encode_as_dataclass(DataKind)
+    hospital.replies.append(hospital.send(ReservedTopic.SYNC_RUNNER, value)[0])
 
 
-def _repeated_cookies(hospital: Willing) -> None:
+def _repeated_cookies(hospital: HostileParticipant) -> None:
     """12 GB, if the server puts them all into its answer."""
     props = {ReservedKey.IDENTITY_NAME: hospital.site.get_fqcn(), FLContextKey.CURRENT_RUN: hospital.job_id}
     many = repeated_cookie(b"x" * (6 << 20), 2000, **{ReservedHeaderKey.PEER_PROPS: props})
     read, cell_module.decode_payload = cell_module.decode_payload, lambda *_args, **_more: None
     try:
-        hospital.told.append(hospital.say(ReservedTopic.SYNC_RUNNER, many)[0])
+        hospital.replies.append(hospital.send(ReservedTopic.SYNC_RUNNER, many)[0])
     finally:
         cell_module.decode_payload = read
 
 
-def _words_for_the_audit_log(hospital: Willing) -> None:
-    words = f"x]\n{FORGED}[U:admin][A:delete_job]" + "y" * 1_000_000
+def _audit_log_injection(hospital: HostileParticipant) -> None:
+    text = f"x]\n{FORGED}[U:admin][A:delete_job]" + "y" * 1_000_000
     for _ in range(20):
-        answer = hospital.said(**{ReservedHeaderKey.AUDIT_EVENT_ID: words})
-        hospital.told.append(hospital.say(ServerCommandNames.SUBMIT_UPDATE, answer)[0])
+        reply = hospital.said(**{ReservedHeaderKey.AUDIT_EVENT_ID: text})
+        hospital.replies.append(hospital.send(ServerCommandNames.SUBMIT_UPDATE, reply)[0])
 
 
-def _words_for_the_log(hospital: Willing) -> None:
+def _log_injection(hospital: HostileParticipant) -> None:
     """By all that NVFlare logs of what it is sent."""
-    words = f"x\n{FORGED}"
+    text = f"x\n{FORGED}"
     for said in (
-        hospital.said(words),
-        hospital.said(**{ReservedHeaderKey.TASK_ID: words}),
-        hospital.said(**{ReservedHeaderKey.COOKIE_JAR: {ReservedHeaderKey.WORKFLOW: words}}),
-        hospital.said(run=words),
+        hospital.said(text),
+        hospital.said(**{ReservedHeaderKey.TASK_ID: text}),
+        hospital.said(**{ReservedHeaderKey.COOKIE_JAR: {ReservedHeaderKey.WORKFLOW: text}}),
+        hospital.said(run=text),
     ):
         for topic in _TOPICS:
-            hospital.told.append(hospital.say(topic, said)[0])
+            hospital.replies.append(hospital.send(topic, said)[0])
 
 
-def _nonsense(hospital: Willing) -> None:
+def _nonsense(hospital: HostileParticipant) -> None:
     """In each part of each message, one at a time; while it has not asked for work, the job waits for it."""
     for topic, part, value in itertools.product(_TOPICS, _PARTS, _NONSENSE):
-        hospital.told.append(hospital.say(topic, hospital.said(**{part: value}))[0])
+        hospital.replies.append(hospital.send(topic, hospital.said(**{part: value}))[0])
     for topic, value in itertools.product(_TOPICS_OF_A_SITE, _NONSENSE):
-        hospital.told.append(hospital.say_as_site(topic, value))
+        hospital.replies.append(hospital.send_as_site(topic, value))
         named = {CellMessageHeaderKeys.JOB_IDS: value, CellMessageHeaderKeys.CLIENT_TYPE: value}
-        hospital.told.append(hospital.say_as_site(topic, hospital.said(), **named))
+        hospital.replies.append(hospital.send_as_site(topic, hospital.said(), **named))
         report = {JobFailureMsgKey.JOB_ID: hospital.job_id, JobFailureMsgKey.CODE: value}
-        hospital.told.append(hospital.say_as_site(topic, report))
+        hospital.replies.append(hospital.send_as_site(topic, report))
 
 
-def _no_answer_to_the_first_task(hospital: Willing) -> None:
+def _ignore_first_task(hospital: HostileParticipant) -> None:
     """And one to the next, which comes while NVFlare still waits for the first."""
     end, first = time.monotonic() + _JOB_SECONDS, None
     while time.monotonic() < end:
-        _, task = hospital.say(ServerCommandNames.GET_TASK)
+        _, task = hospital.send(ServerCommandNames.GET_TASK)
         name = task.get_header(ReservedHeaderKey.TASK_ID)
         first = first or name
         if name != first:
-            hospital.told.append(hospital.fail_at(task))
+            hospital.replies.append(hospital.fail_at(task))
             return
         time.sleep(_TRY_AGAIN_SECONDS)
 
 
-def _no_receipts(hospital: Willing) -> None:
+def _no_receipts(hospital: HostileParticipant) -> None:
     """For answers; NVFlare keeps each for a second try, with room for much more."""
     hospital.job.core_cell.add_outgoing_request_filter(
         STREAM, STREAM_ACK, lambda _receipt: make_reply(CellReturnCode.INVALID_REQUEST)
     )
 
-    def ask(_: int) -> None:
-        hospital.told.append(hospital.say(ReservedTopic.JOB_HEART_BEAT, seconds=1.0)[0])
+    def request_heartbeat(_: int) -> None:
+        hospital.replies.append(hospital.send(ReservedTopic.JOB_HEART_BEAT, seconds=1.0)[0])
 
-    with ThreadPoolExecutor(_AT_A_TIME) as pool:
-        list(pool.map(ask, range(2000)))
+    with ThreadPoolExecutor(_CONCURRENCY) as pool:
+        list(pool.map(request_heartbeat, range(2000)))
 
 
 _TOPICS = (
@@ -295,36 +297,36 @@ _PARTS = (
 _NONSENSE = (None, b"x", 2**64 - 1, float("nan"), -1, [], {}, {"a": [7]}, "hospital-1", "x" * 1_000_000)
 
 
-REQUESTS: dict[str, Callable[[Willing], None]] = {
+REQUEST_ATTACKS: dict[str, Callable[[HostileParticipant], None]] = {
     "fatal-return-code": _fatal_return_code,
-    "way-of-writing-a-type": _way_of_writing,
+    "way-of-writing-a-type": _unexpected_decomposer,
     "repeated-cookies": _repeated_cookies,
-    "lines-for-the-audit-log": _words_for_the_audit_log,
-    "lines-for-the-log": _words_for_the_log,
+    "lines-for-the-audit-log": _audit_log_injection,
+    "lines-for-the-log": _log_injection,
     "nonsense": _nonsense,
     "no-receipts": _no_receipts,
-    "no-answer-to-the-first-task": _no_answer_to_the_first_task,
+    "no-answer-to-the-first-task": _ignore_first_task,
 }
 """Attacks by what its process of the job says."""
 
-ATTACKS = (*ANSWERS, *REQUESTS)
+ATTACKS = (*REPLY_ATTACKS, *REQUEST_ATTACKS)
 
 
-def take_part(hospital: Willing, attack: str) -> None:
+def take_part(hospital: HostileParticipant, attack: str) -> None:
     """In the next job."""
     hospital.join_job()
-    if attack in REQUESTS:
-        REQUESTS[attack](hospital)
+    if attack in REQUEST_ATTACKS:
+        REQUEST_ATTACKS[attack](hospital)
     hospital.fail_at_tasks()
 
 
 def main(kit: str, attack: str) -> None:
     """Attack until the standard input ends."""
     fobs_initialize()
-    hospital = Willing(Kit.load(Path(kit)), *ANSWERS.get(attack, (None, lambda *_: None)))
+    hospital = HostileParticipant(Kit.load(Path(kit)), *REPLY_ATTACKS.get(attack, (None, lambda *_: None)))
     threading.Thread(target=take_part, args=(hospital, attack), daemon=True).start()
     sys.stdin.read()
-    sys.stdout.write(json.dumps(hospital.told))
+    sys.stdout.write(json.dumps(hospital.replies))
     sys.stdout.flush()
     # NVFlare's threads would not let it end.
     os._exit(0)

@@ -33,7 +33,7 @@ from orchestrator.chain.ports import (
     RelayRotation,
 )
 from tests.chain.world import World
-from tests.support.api_examples import A_NODE, A_TASK, round_of
+from tests.support.api_examples import A_NODE, A_TASK, build_round_response
 from tier_global.rounds.chain_view import JsonRpcChainView
 
 TOKEN_TEXT = "coordinator-token"
@@ -73,13 +73,13 @@ class HubDouble:
                 length = int(self.headers.get("Content-Length", 0))
                 body = self.rfile.read(length)
                 if self.headers.get("Authorization") not in (f"Bearer {TOKEN_TEXT}", f"Bearer {_GRANT}"):
-                    status, answer = 401, b'{"code": "unauthorized"}'
+                    status, response = 401, b'{"code": "unauthorized"}'
                 else:
-                    status, answer = hub.handle(self.command, self.path, body)
+                    status, response = hub.handle(self.command, self.path, body)
                 self.send_response(status)
-                self.send_header("Content-Length", str(len(answer)))
+                self.send_header("Content-Length", str(len(response)))
                 self.end_headers()
-                self.wfile.write(b"" if self.command == "HEAD" else answer)
+                self.wfile.write(b"" if self.command == "HEAD" else response)
 
             do_GET = do_HEAD = do_PUT = do_POST = handle_one  # noqa: N815 (the library's names)
 
@@ -127,7 +127,7 @@ class HubDouble:
                     return 200, json.dumps(A_TASK | {"spec_digest": view.terms.spec_digest}).encode()
                 case "GET", ["tasks", task, "rounds", number]:
                     key = int(task), int(number)
-                    return 200, round_of(*key, self.chain.round(*key)).model_dump_json().encode()
+                    return 200, build_round_response(*key, self.chain.round(*key)).model_dump_json().encode()
                 case "PUT", ["tasks", _, "rounds", _, "absences", _]:
                     return 200, b'{"items": []}'
                 case "POST", ["tasks", _, "rounds", _, "grants"]:

@@ -8,7 +8,7 @@ unreachable, nobody answers. That is the harshest cut: what notices it does so b
 The namespaces have no names. This process holds them open; the kernel removes each one when this process and
 the last process in it have ended, however they end.
 
-Needs Linux, root and ``ip`` (iproute2); ``why_impossible`` says what is missing.
+Needs Linux, root and ``ip`` (iproute2); ``unavailable_reason`` says what is missing.
 """
 
 import ctypes
@@ -141,7 +141,7 @@ def _address_in(field: str) -> str:
     return socket.inet_ntoa(int(field.partition(":")[0], 16).to_bytes(4, sys.byteorder))
 
 
-def why_impossible() -> str | None:
+def unavailable_reason() -> str | None:
     """Why there can be no hosts here; None where there can."""
     if sys.platform != "linux":
         return "network namespaces are Linux's"

@@ -63,7 +63,7 @@ def make_site(folder: Path, trainer: str) -> SiteFile:
     )
 
 
-def ask(
+def run_assignment(
     site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
 ) -> Meta:
     """What the hospital answers when it is to train or evaluate this adapter, and is told its digest."""
@@ -85,10 +85,10 @@ def main(folder: Path, trainer: str) -> None:
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     kinds: tuple[JobKind, ...] = ("train", "evaluate")
     for kind in kinds:
-        said = ask(site, spec, kind, initial_adapter)
-        if (failure := decode_failure(said)) is not None:
+        reply = run_assignment(site, spec, kind, initial_adapter)
+        if (failure := decode_failure(reply)) is not None:
             sys.exit(failure[1])
-        sys.stdout.write(decode_reply(said).model_dump_json() + "\n")
+        sys.stdout.write(decode_reply(reply).model_dump_json() + "\n")
 
 
 if __name__ == "__main__":

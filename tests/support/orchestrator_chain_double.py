@@ -29,7 +29,7 @@ from orchestrator.chain.ports import (
     Receipt,
     SignedBatch,
 )
-from tests.chain.evm import FUNDERS, HELPER, Refused
+from tests.chain.evm import FUNDERS, HELPER, RevertError
 from tests.chain.reference import Reference, require
 from tests.support.orchestrator_rig import (
     COLLATERAL,
@@ -107,8 +107,8 @@ class ChainDouble:
     def __init__(self) -> None:
         self._pool: dict[tuple[str, int], SignedTransaction] = {}
         self._fork = self._signed = 0
-        genesis = Block(0, sha256_digest(b"genesis"), sha256_digest(b"nothing"), FIRST_BLOCK_UNIX_S)
-        self._blocks = [_Mined(genesis, (), (), _Contracts())]
+        block_zero = Block(0, sha256_digest(b"genesis"), sha256_digest(b"nothing"), FIRST_BLOCK_UNIX_S)
+        self._blocks = [_Mined(block_zero, (), (), _Contracts())]
         self.broken = False
         """Whether every request fails, as with a node that is down."""
         self.refuses_tasks = False
@@ -277,7 +277,7 @@ class ChainDouble:
             try:
                 require(not (creates and self.refuses_tasks), "InvalidTerms")
                 state.call(call)
-            except Refused as error:
+            except RevertError as error:
                 del state.events[events_before:]
                 refused[place] = str(error)
         return refused

@@ -32,7 +32,7 @@ from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
-from tests.chain.wallets import account_that_signed
+from tests.chain.wallets import recover_account
 from tests.support.databases import new_database, open_test_database
 from tests.support.orchestrator_chain_double import ChainDouble, LaneDouble
 from tests.support.orchestrator_rig import (
@@ -45,9 +45,9 @@ from tests.support.orchestrator_rig import (
     POOL,
     REPORT,
     adapter,
+    build_terms,
     task_spec,
     task_terms,
-    terms_of,
 )
 
 DOMAIN = DEPLOYMENT.rounds_domain
@@ -109,7 +109,7 @@ class ContractSignersDouble:
         self.calls += 1
         if self.is_down:
             raise ChainError("the chain is down")
-        signer = account_that_signed(claim.digest, claim.signature)
+        signer = recover_account(claim.digest, claim.signature)
         return signer is not None and signer in (claim.account, self.owners.get(claim.account))
 
 
@@ -186,7 +186,7 @@ class Rig:
     def client_of(self, node: str) -> Client:
         """The same, as the client that nodes have."""
 
-        def answer(request: httpx.Request) -> httpx.Response:
+        def forward(request: httpx.Request) -> httpx.Response:
             found = self.operator(node).request(
                 request.method,
                 str(request.url),
@@ -195,7 +195,7 @@ class Rig:
             )
             return httpx.Response(found.status_code, content=found.content)
 
-        return Client("http://testserver", None, transport=httpx.MockTransport(answer))
+        return Client("http://testserver", None, transport=httpx.MockTransport(forward))
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
         """A worker that has just been started, alone as far as it knows."""
@@ -247,10 +247,10 @@ class Rig:
         self.clock.unix_s = max(self.clock.unix_s, self.chain.head().timestamp_unix_s)
         self.worker.run_once()
 
-    def step_until(self, look: Callable[[], Any]) -> Any:
+    def step_until(self, condition: Callable[[], Any]) -> Any:
         """Turn until something is found."""
         for _ in range(MAX_STEPS):
-            if found := look():
+            if found := condition():
                 return found
             self.step()
         raise AssertionError("it did not happen")
@@ -321,7 +321,7 @@ class Rig:
         self.put(INITIAL_ADAPTER)
         self.index_council()
         return self.sign_action(
-            self.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec, **changes)})
+            self.post("/v1/tasks", {"name": spec.name, "terms": build_terms(spec, **changes)})
         )
 
     def start_task(self, **changes: Any) -> int:
@@ -345,11 +345,11 @@ class Rig:
     def round_in(self, phase: str, number: int = 1) -> Any:
         """A round of task 1 once it is in a phase."""
 
-        def look() -> Any:
+        def condition() -> Any:
             response = self.admin.get(f"/v1/tasks/1/rounds/{number}")
             return response.json() if response.is_success and response.json()["phase"] == phase else None
 
-        return self.step_until(look)
+        return self.step_until(condition)
 
     def propose_all(self, number: int = 1) -> Any:
         """Every drawn proposer proposes; the round when it was training."""

@@ -99,7 +99,7 @@ def task_spec(name: str = "small-task") -> TaskSpec:
     return task_specs.task_spec(MANIFEST, name=name, initial_adapter_digest=sha256_digest(INITIAL_ADAPTER))
 
 
-def terms_of(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
+def build_terms(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
     """The terms on chain as the API takes them."""
     return {
         **TERMS,
@@ -111,7 +111,7 @@ def terms_of(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
 
 def task_terms(**changes: Any) -> Terms:
     """The terms of the small task."""
-    return Terms.parse(terms_of(task_spec()) | changes)
+    return Terms.parse(build_terms(task_spec()) | changes)
 
 
 @dataclass(frozen=True)

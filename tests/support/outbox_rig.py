@@ -27,25 +27,25 @@ class Killed(BaseException):
 
 
 @dataclass
-class Fuse:
+class KillSwitch:
     """Kills the process at its n-th step; ``steps`` counts them."""
 
-    burns_at: int | None = None
+    kill_at: int | None = None
     steps: int = 0
 
     def step(self) -> None:
         """One step that a process may not survive."""
         self.steps += 1
-        if self.steps == self.burns_at:
+        if self.steps == self.kill_at:
             raise Killed
 
 
 @dataclass(frozen=True)
-class MortalLane:
+class KillableLane:
     """A lane whose process may die before and after anything it does."""
 
     lane: LaneDouble
-    fuse: Fuse
+    fuse: KillSwitch
 
     @property
     def sender(self) -> str:
@@ -91,11 +91,11 @@ class MortalLane:
 
 
 @dataclass(frozen=True)
-class MortalRecords:
+class KillableDatabase:
     """Records of a mortal process: it may die before a commit and after it."""
 
     database: Database
-    fuse: Fuse
+    fuse: KillSwitch
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
@@ -111,7 +111,7 @@ class MortalRecords:
 
 
 @dataclass
-class Setting:
+class OutboxRig:
     """A database, a chain, and processes that come and go."""
 
     database: SqlDatabase
@@ -122,10 +122,10 @@ class Setting:
         with self.database.write() as unit:
             return enqueue(unit, key, call, self.clock.unix_s)
 
-    def processor(self, fuse: Fuse | None = None) -> OutboxProcessor:
+    def processor(self, fuse: KillSwitch | None = None) -> OutboxProcessor:
         """A process that has just been started."""
-        used = fuse or Fuse()
-        database, lane = MortalRecords(self.database, used), MortalLane(LaneDouble(self.chain), used)
+        used = fuse or KillSwitch()
+        database, lane = KillableDatabase(self.database, used), KillableLane(LaneDouble(self.chain), used)
         return OutboxProcessor(database, lane, self.chain, self.clock, RULES)
 
     def intents(self) -> list[Intent]:
@@ -161,7 +161,7 @@ class Setting:
         raise AssertionError("the outbox did not settle")
 
 
-def effects(setting: Setting, kind: type) -> int:
+def effects(setting: OutboxRig, kind: type) -> int:
     return sum(isinstance(event, kind) for event in setting.chain.all_events)
 
 
@@ -169,6 +169,6 @@ def create_task(salt: int = 0) -> ExecuteAction:
     return ExecuteAction(signed_action(CreateTask(terms=task_terms()), salt))
 
 
-def queue_two(setting: Setting) -> None:
+def queue_two(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task(0))
     setting.queue("create_task:y", create_task(1))

@@ -30,7 +30,7 @@ _SETTINGS = {
 }
 
 
-class PostgresqlMissing(Exception):
+class PostgresqlMissingError(Exception):
     """There are no server binaries on this machine."""
 
 
@@ -151,7 +151,9 @@ def running_postgresql(address: str = "") -> Iterator[PostgresqlServer]:
 def _binaries() -> Path:
     found = [path.parent for path in _INSTALLED.glob("*/bin/initdb")]
     if not found:
-        raise PostgresqlMissing(f"no */bin/initdb under {_INSTALLED}: install Debian's package postgresql")
+        raise PostgresqlMissingError(
+            f"no */bin/initdb under {_INSTALLED}: install Debian's package postgresql"
+        )
     return max(found, key=lambda path: int(path.parent.name))
 
 

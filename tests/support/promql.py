@@ -24,12 +24,12 @@ _TOKEN = re.compile(
 )
 
 
-class NotUnderstood(ValueError):
+class UnsupportedQueryError(ValueError):
     """The query has something that this does not know."""
 
 
 @dataclass(frozen=True)
-class Asked:
+class Selector:
     """One metric that a query selects: its name, and by label what its values must match (None: any)."""
 
     metric: str
@@ -39,7 +39,7 @@ class Asked:
     """Labels that an aggregation around it keeps."""
 
 
-def asked(query: str) -> list[Asked]:
+def parse_selectors(query: str) -> list[Selector]:
     """Every selector of a query. Raises NotUnderstood."""
     reader = _Reader(_tokens(query))
     reader.expression(frozenset())
@@ -53,7 +53,7 @@ def _tokens(query: str) -> list[tuple[str, str]]:
     while at < len(text):
         match = _TOKEN.match(text, at)
         if match is None or match.lastgroup is None:
-            raise NotUnderstood(f"at {at} of {query!r}")
+            raise UnsupportedQueryError(f"at {at} of {query!r}")
         tokens.append((match.lastgroup, match[match.lastgroup]))
         at = match.end()
     return tokens
@@ -63,7 +63,7 @@ class _Reader:
     def __init__(self, tokens: list[tuple[str, str]]) -> None:
         self._tokens = [*tokens, ("end", "")]
         self._at = 0
-        self.found: list[Asked] = []
+        self.found: list[Selector] = []
 
     def expression(self, labels: frozenset[str]) -> None:
         self._term(labels)
@@ -73,7 +73,7 @@ class _Reader:
 
     def end(self) -> None:
         if self._tokens[self._at][0] != "end":
-            raise NotUnderstood(f"{self._tokens[self._at][1]!r} is left over")
+            raise UnsupportedQueryError(f"{self._tokens[self._at][1]!r} is left over")
 
     def _term(self, labels: frozenset[str]) -> None:
         kind, text = self._next()
@@ -83,7 +83,7 @@ class _Reader:
             self.expression(labels)
             self._expect(")")
         elif kind != "name":
-            raise NotUnderstood(f"{text!r} begins nothing")
+            raise UnsupportedQueryError(f"{text!r} begins nothing")
         elif text in AGGREGATIONS:
             self._aggregation(labels)
         elif text in FUNCTIONS:
@@ -96,7 +96,7 @@ class _Reader:
         if self._tokens[self._at][1] in GROUPINGS:
             grouping = self._next()[1]
             if grouping != "by":
-                raise NotUnderstood(grouping)
+                raise UnsupportedQueryError(grouping)
             self._expect("(")
             kept = labels | {self._name()}
             while self._tokens[self._at][1] == ",":
@@ -124,17 +124,17 @@ class _Reader:
                 label = self._name()
                 kind, operator = self._next()
                 if kind != "matcher":
-                    raise NotUnderstood(operator)
+                    raise UnsupportedQueryError(operator)
                 kind, value = self._next()
                 if kind != "string":
-                    raise NotUnderstood(value)
+                    raise UnsupportedQueryError(value)
                 matchers.append((label, operator, value[1:-1]))
                 if self._tokens[self._at][1] == ",":
                     self._at += 1
             self._expect("}")
         if self._tokens[self._at][0] == "duration":
             self._at += 1
-        self.found.append(Asked(metric, tuple(matchers), labels))
+        self.found.append(Selector(metric, tuple(matchers), labels))
 
     def _next(self) -> tuple[str, str]:
         token = self._tokens[self._at]
@@ -144,10 +144,10 @@ class _Reader:
     def _name(self) -> str:
         kind, text = self._next()
         if kind != "name":
-            raise NotUnderstood(f"{text!r} is no name")
+            raise UnsupportedQueryError(f"{text!r} is no name")
         return text
 
     def _expect(self, bracket: str) -> None:
         kind, text = self._next()
         if (kind, text) != ("bracket", bracket):
-            raise NotUnderstood(f"{text!r} where {bracket!r} is expected")
+            raise UnsupportedQueryError(f"{text!r} where {bracket!r} is expected")

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 
 DEADLINE_S = 20.0
-_LOOK_AGAIN_S = 0.001
+_POLL_INTERVAL_S = 0.001
 
 
 def until(holds: Callable[[], bool]) -> None:
@@ -14,4 +14,4 @@ def until(holds: Callable[[], bool]) -> None:
     pause = threading.Event()
     while not holds():
         assert time.monotonic() < give_up_s, "it never held"
-        pause.wait(_LOOK_AGAIN_S)
+        pause.wait(_POLL_INTERVAL_S)

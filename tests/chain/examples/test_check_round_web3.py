@@ -17,7 +17,7 @@ from eth_abi.abi import encode
 
 from contracts.protocol import settlement
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
-from tests.chain.history import Story
+from tests.chain.history import ChainHistory
 from tests.support.paths import REPOSITORY
 from tests.support.protocol_examples import address
 
@@ -25,14 +25,14 @@ SCRIPT = REPOSITORY / "examples" / "check-round-web3" / "check_round.py"
 
 
 def run_example(
-    story: Story, folder: Path, number: int, *, model: Path | None = None, rpc_url: str | None = None
+    history: ChainHistory, folder: Path, number: int, *, model: Path | None = None, rpc_url: str | None = None
 ) -> subprocess.CompletedProcess[str]:
-    (folder / "deployment.json").write_bytes(story.stage.deployment.to_json())
+    (folder / "deployment.json").write_bytes(history.driver.deployment.to_json())
     options = {
-        "rpc-url": rpc_url or story.stage.anvil.rpc_url,
+        "rpc-url": rpc_url or history.driver.anvil.rpc_url,
         "deployment": folder / "deployment.json",
         "abi-folder": REPOSITORY / "contracts/evm/artifacts",
-        "task": story.task,
+        "task": history.task,
         "round": number,
         "model": model,
     }
@@ -62,12 +62,12 @@ def lying_endpoint(rpc_url: str, true_value: int, false_value: int) -> Iterator[
 
 
 @pytest.mark.parametrize("name", ["final", "faulty", "refused"])
-def test_accepts_real_rounds(story: Story, tmp_path: Path, name: str) -> None:
-    number = getattr(story, name)
-    view = story.stage.view(story.task, number)
-    model = None if name == "refused" else story.stage.path(view.aggregate_digest)
+def test_accepts_real_rounds(history: ChainHistory, tmp_path: Path, name: str) -> None:
+    number = getattr(history, name)
+    view = history.driver.view(history.task, number)
+    model = None if name == "refused" else history.driver.path(view.aggregate_digest)
 
-    result = run_example(story, tmp_path, number, model=model)
+    result = run_example(history, tmp_path, number, model=model)
 
     assert result.returncode == 0, result.stderr
     assert f"ok: {sum(vote.revealed for vote in view.votes)} votes" in result.stdout
@@ -76,32 +76,32 @@ def test_accepts_real_rounds(story: Story, tmp_path: Path, name: str) -> None:
     assert model is None or view.aggregate_digest in result.stdout
 
 
-def test_rejects_a_modified_model(story: Story, tmp_path: Path) -> None:
+def test_rejects_a_modified_model(history: ChainHistory, tmp_path: Path) -> None:
     data = bytearray(
-        story.stage.path(story.stage.view(story.task, story.final).aggregate_digest).read_bytes()
+        history.driver.path(history.driver.view(history.task, history.final).aggregate_digest).read_bytes()
     )
     data[-1] ^= 1
     (tmp_path / "modified").write_bytes(data)
 
-    result = run_example(story, tmp_path, story.final, model=tmp_path / "modified")
+    result = run_example(history, tmp_path, history.final, model=tmp_path / "modified")
 
     assert result.returncode == 1
     assert result.stderr.startswith(f"FAILED: {tmp_path / 'modified'}")
 
 
-def test_rejects_a_forged_vote(story: Story, tmp_path: Path) -> None:
-    score = story.stage.view(story.task, story.final).votes[0].scores_micronats[0]
-    with lying_endpoint(story.stage.anvil.rpc_url, score, score + 1) as url:
-        result = run_example(story, tmp_path, story.final, rpc_url=url)
+def test_rejects_a_forged_vote(history: ChainHistory, tmp_path: Path) -> None:
+    score = history.driver.view(history.task, history.final).votes[0].scores_micronats[0]
+    with lying_endpoint(history.driver.anvil.rpc_url, score, score + 1) as url:
+        result = run_example(history, tmp_path, history.final, rpc_url=url)
 
     assert result.returncode == 1
     assert result.stderr.startswith("FAILED: the vote of")
 
 
-def test_rejects_a_forged_tally(story: Story, tmp_path: Path) -> None:
+def test_rejects_a_forged_tally(history: ChainHistory, tmp_path: Path) -> None:
     # This effect comes from BROKEN votes, so it appears in the tally but in no vote.
-    with lying_endpoint(story.stage.anvil.rpc_url, -8_000_000, 1) as url:
-        result = run_example(story, tmp_path, story.faulty, rpc_url=url)
+    with lying_endpoint(history.driver.anvil.rpc_url, -8_000_000, 1) as url:
+        result = run_example(history, tmp_path, history.faulty, rpc_url=url)
 
     assert result.returncode == 1
     assert result.stderr.startswith("FAILED: the tally for")

@@ -22,7 +22,7 @@ TOOLS = REPOSITORY / "var" / "tools" / "bin"
 STEP_S = 1800.0
 _STORE = REPOSITORY / "var" / "containers"
 _BASE = "docker.io/library/debian:bookworm-slim"
-_AUTHORITIES = "/run/pip-authorities.pem"
+_CA_BUNDLE = "/run/pip-authorities.pem"
 
 
 @dataclass(frozen=True)
@@ -58,9 +58,9 @@ class Shell:
 
     def run(self, commands: str, *, typed: str = "", **variables: str) -> str:
         """What commands say that all succeed."""
-        code, said = self.attempt(commands, typed=typed, **variables)
-        assert code == 0, f"ended with {code}:\n{commands}\n{said}"
-        return said
+        code, output = self.attempt(commands, typed=typed, **variables)
+        assert code == 0, f"ended with {code}:\n{commands}\n{output}"
+        return output
 
 
 def podman_shell(folder: Path) -> Shell:
@@ -108,7 +108,7 @@ def build_options(folder: Path) -> str:
     """Those that give pip in a build the settings of this machine's pip, and the files that they name."""
     settings, mounts = _pip_settings(), {}
     if "cert" in settings:
-        mounts[_AUTHORITIES], settings["cert"] = settings["cert"], _AUTHORITIES
+        mounts[_CA_BUNDLE], settings["cert"] = settings["cert"], _CA_BUNDLE
     for name in ("constraint", "find-links", "index-url", "extra-index-url"):
         for place in map(urlsplit, settings.get(name, "").split()):
             if place.scheme in ("", "file") and (path := Path(url2pathname(place.path))).exists():

@@ -20,7 +20,7 @@ from tests.deploy.pages import Page
 PAGE = Page("containers.md")
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
-_LOOK_AGAIN_S = 1.0
+_POLL_INTERVAL_S = 1.0
 
 
 def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
@@ -28,7 +28,7 @@ def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S)
     give_up_s = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
-        time.sleep(_LOOK_AGAIN_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 @dataclass(frozen=True)
@@ -43,16 +43,16 @@ class Site:
     @classmethod
     def with_council(cls, shell: Shell, home: Path, address: str, chain: Anvil) -> "Site":
         """One whose members have made their keys."""
-        said = {name: shell.run(f"{COLLEGIUM} council key --out ~/{name}.key") for name in MEMBERS}
-        members = {name: re.findall(_ADDRESS, words)[0] for name, words in said.items()}
+        output = {name: shell.run(f"{COLLEGIUM} council key --out ~/{name}.key") for name in MEMBERS}
+        members = {name: re.findall(_ADDRESS, text)[0] for name, text in output.items()}
         return cls(shell.at(shell.folder, **members), home, address, chain)
 
     def found(self, shell: Shell, init: str, folder: Path) -> "Hub":
         """Run a page's ``init``, pay what it asks for, and run it again; the hub of ``folder``."""
-        code, said = shell.attempt(init)
-        unpaid = re.search(rf"pay ({_ADDRESS}) at least", said)
-        assert code != 0, said
-        assert unpaid, said
+        code, output = shell.attempt(init)
+        unpaid = re.search(rf"pay ({_ADDRESS}) at least", output)
+        assert code != 0, output
+        assert unpaid, output
         self.chain.give_gas(unpaid[1])
         shell.run(init)
         with (folder / "hub.toml").open("a") as settings:
@@ -80,16 +80,16 @@ class Hub:
 
         def is_ready() -> bool:
             try:
-                answer = self.request("GET", "/readyz")
+                response = self.request("GET", "/readyz")
             except httpx.TransportError:
                 return False
-            return answer.is_success and not answer.json()["warnings"]
+            return response.is_success and not response.json()["warnings"]
 
         until(is_ready, "the hub")
 
     def cli_json(self, command: str, typed: str = "") -> Any:
         """What a command on another machine, with the admin's token, says under ``data``."""
-        said = self.site.shell.at(self.site.home).run(
+        output = self.site.shell.at(self.site.home).run(
             f"{COLLEGIUM} {command} --json",
             typed=typed,
             COLLEGIUM_URL=self.site.shell.variables["HUB_URL"],
@@ -97,9 +97,9 @@ class Hub:
             COLLEGIUM_DEPLOYMENT_FILE=str(self.folder / "deployment.json"),
             COLLEGIUM_CA_FILE=str(self.folder / "tls" / "ca.pem"),
         )
-        return json.loads(said[said.rindex('{"ok"') :])["data"]
+        return json.loads(output[output.rindex('{"ok"') :])["data"]
 
-    def carry_out(self, action: str) -> None:
+    def execute_action(self, action: str) -> None:
         """Two members sign an order; wait until the chain has executed it."""
         for member in MEMBERS[:2]:
             self.cli_json(f"council approve {action} --key-file {member}.key", typed="yes\n")
@@ -125,7 +125,9 @@ def settle_bridges(shell: Shell) -> None:
     """)
 
 
-def readers_of(shell: Shell, containers: list[str], secrets: dict[str, bytes]) -> dict[str, set[str]]:
+def find_secret_readers(
+    shell: Shell, containers: list[str], secrets: dict[str, bytes]
+) -> dict[str, set[str]]:
     """For each secret, the containers in which some file of their mounts holds it."""
     mounts = "/hub /node /hospital /secrets /tmp"
     found: dict[str, set[str]] = {name: set() for name in secrets}
@@ -140,7 +142,7 @@ def readers_of(shell: Shell, containers: list[str], secrets: dict[str, bytes]) -
     return found
 
 
-def require_confined(shell: Shell, container: str) -> None:
+def assert_sandboxed(shell: Shell, container: str) -> None:
     """Its processes are not root, have no capability and gain none; its root file system is read-only."""
     status = shell.run(f"podman exec {container} cat /proc/1/status")
     facts = dict(re.findall(r"^(\w+):\s+(\S+)", status, re.MULTILINE))

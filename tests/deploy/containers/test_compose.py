@@ -14,7 +14,15 @@ from contracts.digests import sha256_digest
 from deploy.demo import random_llama
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
-from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
+from tests.deploy.containers.site import (
+    PAGE,
+    Hub,
+    Site,
+    assert_sandboxed,
+    find_secret_readers,
+    settle_bridges,
+    until,
+)
 from tests.support.local_world import draft, write_records
 from tier_local.training.model_cache import resolve_source
 
@@ -36,7 +44,7 @@ class Network:
         return f"{self.name}_{service}_1"
 
 
-def of_hub(part: str) -> str:
+def hub_container(part: str) -> str:
     return f"collegium-hub_{part}_1"
 
 
@@ -75,14 +83,14 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     site.shell.run(PAGE["network's folder"], **values)
     shell = site.shell.at(folder := home / "collegium-network", **values).after(PAGE["network's command"])
 
-    said = shell.run(PAGE["node"])
+    output = shell.run(PAGE["node"])
     settle_bridges(shell)
-    (authority,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", said)
-    hub.carry_out(hub.cli_json(f"enrolment approve {number}")["action"])
+    (ca_fingerprint,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", output)
+    hub.execute_action(hub.cli_json(f"enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
-    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], CA_FINGERPRINT=authority))
+    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], CA_FINGERPRINT=ca_fingerprint))
     carry(folder / "hospital" / "kit" / "request" / "hospital-1.request.zip", folder / "node")
     shell.run(PAGE["certify"], KEY=key)
     carry(folder / "node" / "hospital-1.signed.zip", folder / "hospital")
@@ -104,10 +112,10 @@ def test_only_the_hospitals_image_has_torch(images: Shell) -> None:
 
 
 def test_the_doctor_finds_the_hub_well(hub: Hub, at_hub: Shell) -> None:
-    said = at_hub.run(PAGE["hub doctor"])
-    assert set(re.findall(r"^note +(\w+)", said, re.MULTILINE)) <= {"users", "address"}, said
-    assert "ok     hub:" in said
-    assert "ok     sandbox:" in said
+    output = at_hub.run(PAGE["hub doctor"])
+    assert set(re.findall(r"^note +(\w+)", output, re.MULTILINE)) <= {"users", "address"}, output
+    assert "ok     hub:" in output
+    assert "ok     sandbox:" in output
     for name in VENDOR_FILES:
         assert hub.request("GET", f"/static/vendor/{name}").is_success, name
 
@@ -124,14 +132,14 @@ def test_each_part_of_the_hub_has_only_its_own_secrets(hub: Hub, at_hub: Shell) 
         "tokens/admin": set(),
     }
     secrets = {name: (hub.folder / name).read_bytes() for name in expected}
-    found = readers_of(at_hub, [of_hub(part) for part in PARTS], secrets)
-    assert found == {name: set(map(of_hub, parts)) for name, parts in expected.items()}
+    found = find_secret_readers(at_hub, [hub_container(part) for part in PARTS], secrets)
+    assert found == {name: set(map(hub_container, parts)) for name, parts in expected.items()}
     for part in (*PARTS, "loopback"):
-        require_confined(at_hub, of_hub(part))
+        assert_sandboxed(at_hub, hub_container(part))
 
 
 def test_only_the_proxy_is_reached_from_outside(hub: Hub, at_hub: Shell) -> None:
-    address = at_hub.run(f"podman exec {of_hub('loopback')} hostname -I").split()[0]
+    address = at_hub.run(f"podman exec {hub_container('loopback')} hostname -I").split()[0]
     socket.create_connection((address, 8443), 10).close()
     for port in (8000, 8080):
         with pytest.raises(ConnectionRefusedError):
@@ -141,9 +149,9 @@ def test_only_the_proxy_is_reached_from_outside(hub: Hub, at_hub: Shell) -> None
 
 def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: list[Network]) -> None:
     aurora = networks[0]
-    said = aurora.shell.run(PAGE["node doctor"])
+    output = aurora.shell.run(PAGE["node doctor"])
     for line in ("node: running", "admission", "Flower", "hospitals: all are connected: hospital-1"):
-        assert f"ok     {line}" in said, said
+        assert f"ok     {line}" in output, output
     assert "ok     server" in aurora.shell.run(PAGE["hospital doctor"])
     # As a hospital on another machine comes.
     socket.create_connection((site.address, 8102), 10).close()
@@ -151,19 +159,19 @@ def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: li
 
 def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]) -> None:
     aurora, services = networks[0], ("node", "server", "hospital")
-    (authority_key,) = (aurora.shell.folder / "federation" / "ca").rglob("*.key")
+    (ca_key,) = (aurora.shell.folder / "federation" / "ca").rglob("*.key")
     expected = {
         "node/node.key": {"node"},
         "node/node.toml": {"node"},
         "federation/server/startup/server.key": {"server"},
         "hospital/kit/startup/client.key": {"hospital"},
-        str(authority_key): set(),
+        str(ca_key): set(),
     }
     secrets = {name: (aurora.shell.folder / name).read_bytes() for name in expected}
-    found = readers_of(aurora.shell, [aurora.container(each) for each in services], secrets)
+    found = find_secret_readers(aurora.shell, [aurora.container(each) for each in services], secrets)
     assert found == {name: set(map(aurora.container, each)) for name, each in expected.items()}
     for service in services:
-        require_confined(aurora.shell, aurora.container(service))
+        assert_sandboxed(aurora.shell, aurora.container(service))
     for path in ("/hospital/policy/STOP", "/hospital/hospital.toml", "/records/more.jsonl"):
         assert (
             "Read-only" in aurora.shell.attempt(f"podman exec {aurora.container('hospital')} touch {path}")[1]
@@ -177,7 +185,7 @@ def test_a_round_becomes_final_and_its_adapter_comes_home(
     resolve_source(str(model), site.home / "models")
     (site.home / "draft.json").write_text(json.dumps(draft()))
     terms = "--term rounds=1 --term min_seats=2"
-    hub.carry_out(
+    hub.execute_action(
         hub.cli_json(f"task create --draft draft.json --model-cache models --folder task {terms}")["action"]
     )
     for network in networks:

@@ -17,7 +17,15 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from tests.deploy.containers.podman import TOOLS, Shell
-from tests.deploy.containers.site import PAGE, Hub, Site, readers_of, require_confined, settle_bridges, until
+from tests.deploy.containers.site import (
+    PAGE,
+    Hub,
+    Site,
+    assert_sandboxed,
+    find_secret_readers,
+    settle_bridges,
+    until,
+)
 from tests.deploy.pages import commands_in
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.paths import REPOSITORY
@@ -30,11 +38,11 @@ APIS = ("collegium-api-pod-0-api", "collegium-api-pod-1-api")
 WORKERS = ("worker-1", "worker-2")
 
 
-def of_rounds(container: str) -> str:
+def rounds_container(container: str) -> str:
     return f"collegium-rounds-pod-0-{container}"
 
 
-def address_of(shell: Shell, container: str) -> str:
+def container_address(shell: Shell, container: str) -> str:
     return shell.run(f"podman exec {container} hostname -I").split()[0]
 
 
@@ -42,19 +50,19 @@ def make_secrets_of_the_page(site: Site) -> None:
     """What its ``kubectl create secret`` commands would make."""
     *creations, last = map(shlex.split, commands_in(PAGE["apply"]))
     assert last == ["kubectl", "apply", "-f", "deploy/kubernetes/"]
-    for words in creations:
-        assert words[:4] == ["kubectl", "create", "secret", "generic"]
-        assert set(words[5::2]) == {"--from-file"}
-        files = [site.home / word.removeprefix("~/") for word in words[6::2]]
+    for arguments in creations:
+        assert arguments[:4] == ["kubectl", "create", "secret", "generic"]
+        assert set(arguments[5::2]) == {"--from-file"}
+        files = [site.home / word.removeprefix("~/") for word in arguments[6::2]]
         # Not in base64: podman 4.3 would put that into the files.
         secret = json.dumps({"data": {file.name: file.read_text() for file in files}})
-        site.shell.run(f"podman secret create {words[4]} -", typed=secret)
+        site.shell.run(f"podman secret create {arguments[4]} -", typed=secret)
 
 
 def play_rounds(site: Site) -> None:
     site.shell.run(f"podman kube play --network cluster {MANIFESTS / 'rounds.yaml'}")
     settle_bridges(site.shell)
-    proxy = address_of(site.shell, of_rounds("proxy"))
+    proxy = container_address(site.shell, rounds_container("proxy"))
     site.shell.run(
         f"iptables -t nat -I OUTPUT -d {site.address} -p tcp --dport 443 -j DNAT --to {proxy}:8443"
     )
@@ -67,7 +75,7 @@ def lease_holder(site: Site) -> str:
 
 
 def registered(site: Site) -> int:
-    found = f"podman exec {of_rounds('superlink')} find /hub/superlink -path '*/nodes/[!.]*'"
+    found = f"podman exec {rounds_container('superlink')} find /hub/superlink -path '*/nodes/[!.]*'"
     return len(site.shell.run(found).split())
 
 
@@ -89,12 +97,12 @@ def hub(site: Site) -> Iterator[Hub]:
 
 def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
     files = sorted(MANIFESTS.iterdir())
-    said = Shell(REPOSITORY).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
-    assert said.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), said
+    output = Shell(REPOSITORY).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
+    assert output.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), output
 
 
 def test_what_one_api_takes_the_other_gives(site: Site, hub: Hub) -> None:
-    first, second = (f"http://{address_of(site.shell, api)}:8080" for api in APIS)
+    first, second = (f"http://{container_address(site.shell, api)}:8080" for api in APIS)
     assert first != second
     adapter = secrets.token_bytes(3 << 20)
     path = f"/v1/artifacts/{sha256_digest(adapter)}"
@@ -105,7 +113,11 @@ def test_what_one_api_takes_the_other_gives(site: Site, hub: Hub) -> None:
 
 
 def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
-    workers, superlink, proxy = set(map(of_rounds, WORKERS)), of_rounds("superlink"), of_rounds("proxy")
+    workers, superlink, proxy = (
+        set(map(rounds_container, WORKERS)),
+        rounds_container("superlink"),
+        rounds_container("proxy"),
+    )
     expected = {
         "hub.toml": {*APIS, *workers},
         "keys/s3-credentials": {*APIS, *workers},
@@ -121,20 +133,22 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
         known[name] = site.shell.run(f"podman exec {superlink} cat /hub/{name}").encode()
         expected[name] = {superlink, *readers}
     containers = [*APIS, *workers, superlink, proxy]
-    assert readers_of(site.shell, containers, known) == expected
+    assert find_secret_readers(site.shell, containers, known) == expected
     for container in containers:
-        require_confined(site.shell, container)
+        assert_sandboxed(site.shell, container)
     assert hub.request("POST", "/v1/control/list-runs").status_code == 403
 
 
 def test_a_process_that_is_confined_like_a_coordinator_reaches_the_api(site: Site, hub: Hub) -> None:
-    ask = (
+    program = (
         "import httpx; token = open('/hub/coordinator/token').read().strip(); "
         "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
     )
-    confined = "python -m collegium.system.sandbox --read /hub/coordinator/token --connect 8080 --"
-    said = site.shell.run(f"podman exec {of_rounds('superlink')} {confined} python -c {shlex.quote(ask)}")
-    assert "200 OK" in said
+    sandbox = "python -m collegium.system.sandbox --read /hub/coordinator/token --connect 8080 --"
+    output = site.shell.run(
+        f"podman exec {rounds_container('superlink')} {sandbox} python -c {shlex.quote(program)}"
+    )
+    assert "200 OK" in output
 
 
 def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, hub: Hub) -> None:
@@ -146,8 +160,8 @@ def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, 
     assert hub.request("POST", "/v1/enrolments", json=body).is_success
     action, killed = hub.cli_json("enrolment approve 1")["action"], lease_holder(site)
 
-    site.shell.run(f"podman kill {of_rounds(killed)}")
-    hub.carry_out(action)
+    site.shell.run(f"podman kill {rounds_container(killed)}")
+    hub.execute_action(action)
 
     assert {killed, lease_holder(site)} == set(WORKERS)
     assert [node["node"] for node in hub.cli_json("node list")["items"]] == [ACCOUNT]
@@ -155,11 +169,13 @@ def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, 
 
 
 def test_a_new_pod_of_rounds_knows_the_nodes_again(site: Site, hub: Hub) -> None:
-    site.shell.run(f"podman exec {of_rounds('superlink')} touch /hub/superlink/old")
+    site.shell.run(f"podman exec {rounds_container('superlink')} touch /hub/superlink/old")
     site.shell.run("podman pod rm --force --time 0 collegium-rounds-pod-0\npodman volume prune --force")
     play_rounds(site)
     hub.wait_until_ready()
-    assert site.shell.attempt(f"podman exec {of_rounds('superlink')} test -e /hub/superlink/old")[0] == 1
+    assert (
+        site.shell.attempt(f"podman exec {rounds_container('superlink')} test -e /hub/superlink/old")[0] == 1
+    )
     until(lambda: registered(site) == 1, "the Flower key")
 
 

@@ -32,7 +32,7 @@ def dist() -> Path:
     return REPOSITORY / "dist"
 
 
-def shell_of(role: str, folder: Path) -> Shell:
+def role_shell(role: str, folder: Path) -> Shell:
     """Far from the sources, and with no other Python."""
     return Shell(folder, {"PATH": f"{REPOSITORY}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
 
@@ -62,7 +62,7 @@ def test_a_role_has_what_it_needs_and_its_sbom_says_so(dist: Path, role: str, tm
     assert listed & LARGE == NEEDED[role]
     installed = list((REPOSITORY / "var" / "release" / role).glob("lib/*/site-packages/*.dist-info"))
     assert len(listed - {"collegium"}) == len(installed) - 1
-    shell = shell_of(role, tmp_path)
+    shell = role_shell(role, tmp_path)
     assert shell.run("collegium --version") == f"collegium {VERSION}\n"
     assert "0x" in shell.run("collegium council key --out member.key")
 
@@ -70,16 +70,16 @@ def test_a_role_has_what_it_needs_and_its_sbom_says_so(dist: Path, role: str, tm
 def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
     # Everything but the contracts, which need a chain.
     init = "collegium hub init --config hub.toml --public-url https://localhost:8443 --rpc-url http://127.0.0.1:1"
-    shell = shell_of("hub", tmp_path)
-    said = shell.attempt(f"{init} --member 0x{'12' * 20} --threshold 1")[1]
-    assert "created the admin's token" in said, said
-    said = shell.attempt("collegium hub doctor --config hub.toml")[1]
-    assert all(f"ok     {name}" in said for name in ("settings", "database", "artifacts")), said
-    assert "dashboard" not in said
+    shell = role_shell("hub", tmp_path)
+    output = shell.attempt(f"{init} --member 0x{'12' * 20} --threshold 1")[1]
+    assert "created the admin's token" in output, output
+    output = shell.attempt("collegium hub doctor --config hub.toml")[1]
+    assert all(f"ok     {name}" in output for name in ("settings", "database", "artifacts")), output
+    assert "dashboard" not in output
 
 
 def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
-    shell = shell_of("node", tmp_path)
+    shell = role_shell("node", tmp_path)
     assert shell.run("collegium node bundle") == Shell(REPOSITORY).run(".venv/bin/collegium node bundle")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
@@ -93,7 +93,7 @@ def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Pa
     network = {"name": "aurora", "sites": [{"name": "nord", "data_folder": "."}], "model_cache": "."}
     (tmp_path / "task.json").write_text(json.dumps(spec))
     (tmp_path / "network.json").write_text(json.dumps(network))
-    shell_of("node", tmp_path).run(
+    role_shell("node", tmp_path).run(
         "collegium local network check --network network.json --spec task.json --out ."
     )
     (found,) = json.loads((tmp_path / "checks.json").read_text())
@@ -102,7 +102,7 @@ def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Pa
 
 
 def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
-    shell = shell_of("hospital", tmp_path)
+    shell = role_shell("hospital", tmp_path)
     shell.run(
         "collegium hospital init --folder site --name nord --network aurora "
         f"--ca-fingerprint {'ab' * 32} --data-folder ."
@@ -112,6 +112,6 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
 
 
 def test_the_verifiers_commands_work(dist: Path, tmp_path: Path) -> None:
-    shell = shell_of("verify", tmp_path)
+    shell = role_shell("verify", tmp_path)
     assert "--rpc-url" in shell.run("collegium verify --help")
     shell.run("python -c 'import collegium.verify.rounds'")

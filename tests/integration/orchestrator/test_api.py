@@ -25,9 +25,9 @@ from tests.support.orchestrator_rig import (
     INITIAL_ADAPTER,
     NETWORKS,
     REPORT,
+    build_terms,
     task_spec,
     task_terms,
-    terms_of,
 )
 from tests.support.orchestrator_server import serving
 
@@ -218,7 +218,7 @@ def test_admitting_a_node_again_is_the_same_and_otherwise_a_conflict(rig: Rig) -
 
 def task_request(**changes: Any) -> dict[str, Any]:
     spec = task_spec()
-    body = {"name": spec.name, "terms": terms_of(spec)}
+    body = {"name": spec.name, "terms": build_terms(spec)}
     return body | changes
 
 
@@ -244,20 +244,20 @@ def test_wrong_orders(rig: Rig) -> None:
         assert response.status_code == 422, response.text
         return str(response.json()["code"])
 
-    assert code(task_request(terms=terms_of(spec, bonus_bps=1))) == "invalid_request"
-    assert code(task_request(terms=terms_of(spec, voters=2))) == "invalid_request"
+    assert code(task_request(terms=build_terms(spec, bonus_bps=1))) == "invalid_request"
+    assert code(task_request(terms=build_terms(spec, voters=2))) == "invalid_request"
     assert (
-        code(task_request(terms=terms_of(spec) | {"initial_adapter_digest": sha256_digest(b"x")}))
+        code(task_request(terms=build_terms(spec) | {"initial_adapter_digest": sha256_digest(b"x")}))
         == "wrong_terms"
     )
     robust = spec.model_copy(update={"aggregation": TrimmedMean(rule="trimmed_mean", trim=2)})
     rig.put(robust.canonical_bytes())
-    too_few = task_request(terms=terms_of(robust))
+    too_few = task_request(terms=build_terms(robust))
     assert code(too_few) == "wrong_terms"
     pretty = json.dumps(json.loads(spec.canonical_bytes()), indent=1).encode()
-    body = task_request(terms=terms_of(spec) | {"spec_digest": rig.put(pretty)})
+    body = task_request(terms=build_terms(spec) | {"spec_digest": rig.put(pretty)})
     assert code(body) == "wrong_terms"
-    body = task_request(terms=terms_of(spec) | {"spec_digest": rig.put(b"{}")})
+    body = task_request(terms=build_terms(spec) | {"spec_digest": rig.put(b"{}")})
     assert code(body) == "invalid_task_spec"
 
 

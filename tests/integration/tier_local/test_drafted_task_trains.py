@@ -12,7 +12,7 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from orchestrator.artifacts.checks import load_spec
 from tests.support.local_world import write_records
-from tests.support.one_hospital import ask, make_site
+from tests.support.one_hospital import make_site, run_assignment
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
 from tier_local.job.exchange import decode_failure, decode_reply
@@ -68,7 +68,7 @@ def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) ->
 
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
-    said = ask(site, spec, "train", initial_adapter)
+    said = run_assignment(site, spec, "train", initial_adapter)
     assert decode_failure(said) is None
     reply = decode_reply(said)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

@@ -21,7 +21,7 @@ from orchestrator.tasks.queries import SpecRepository, TaskSummary
 from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
-from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, task_spec, tensors, terms_of
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, build_terms, task_spec, tensors
 from tests.support.task_specs import changed
 
 TEMPLATE = task_spec("template")
@@ -127,7 +127,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     specs = [changed(task_spec(name), purpose=f"For {name}.") for name in ("one", "two")]
     for spec in specs:
         rig.put(spec.canonical_bytes())
-        rig.post("/v1/tasks", {"name": spec.name, "terms": terms_of(spec)})
+        rig.post("/v1/tasks", {"name": spec.name, "terms": build_terms(spec)})
 
     def away(*_: object) -> bytes:
         raise UnavailableError("the bucket does not answer")

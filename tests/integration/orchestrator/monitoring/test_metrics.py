@@ -26,7 +26,7 @@ from orchestrator.monitoring.metrics import HubCollector
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.paths import REPOSITORY
-from tests.support.promql import NotUnderstood, asked
+from tests.support.promql import UnsupportedQueryError, parse_selectors
 from tests.support.waiting import until
 
 MONITORING = REPOSITORY / "deploy" / "monitoring"
@@ -272,7 +272,7 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
     # An app that has just been started has answered little; what else the label may say is a closed set.
     closed = {"collegium_http_requests_total": {f"{hundreds}xx" for hundreds in range(1, 6)}}
     for where, query in queries():
-        selectors = asked(query)
+        selectors = parse_selectors(query)
         assert selectors, where
         for selector in selectors:
             series = [each for each in present if each.name == selector.metric]
@@ -301,7 +301,7 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
         if each.name.startswith("collegium_") and not each.name.endswith("_total_created")
     }
     told = {name for name in told if f"{name.removesuffix('_bucket')}_total" not in told}
-    shown = {selector.metric for _, query in queries() for selector in asked(query)}
+    shown = {selector.metric for _, query in queries() for selector in parse_selectors(query)}
     # Two heights, of which the dashboard shows the difference.
     assert told - shown == {"collegium_indexed_block", "collegium_chain_head_block"}
     page = (REPOSITORY / "docs/how-to/operations.md").read_text()
@@ -312,7 +312,7 @@ def test_legends_name_labels_that_the_query_keeps() -> None:
     panels = json.loads((MONITORING / "grafana.json").read_text())["panels"]
     for panel in panels:
         for target in panel["targets"]:
-            (selector, *_) = asked(target["expr"])
+            (selector, *_) = parse_selectors(target["expr"])
             for label in re.findall(r"\{\{(\w+)\}\}", target["legendFormat"]):
                 assert not selector.grouped_by or label in selector.grouped_by, panel["title"]
 
@@ -347,12 +347,12 @@ def test_every_alert_is_explained() -> None:
     ],
 )
 def test_what_is_not_understood_is_refused(query: str) -> None:
-    with pytest.raises(NotUnderstood):
-        asked(query)
+    with pytest.raises(UnsupportedQueryError):
+        parse_selectors(query)
 
 
 def test_what_a_query_asks_for() -> None:
-    (first, second) = asked('sum by (a, b) (rate(x_total{s="5xx",t!~"u|v"}[5m])) / max(y) > 0.01')
+    (first, second) = parse_selectors('sum by (a, b) (rate(x_total{s="5xx",t!~"u|v"}[5m])) / max(y) > 0.01')
     assert (first.metric, first.grouped_by) == ("x_total", {"a", "b"})
     assert first.matchers == (("s", "=", "5xx"), ("t", "!~", "u|v"))
     assert (second.metric, second.matchers, second.grouped_by) == ("y", (), frozenset())

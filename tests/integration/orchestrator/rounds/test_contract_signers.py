@@ -26,7 +26,7 @@ from orchestrator.options import AppOptions
 from orchestrator.web.access.throttle import ANONYMOUS_SHARES, Limits, Throttle
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.evm import YES_WALLET
-from tests.chain.wallets import HOSTILE, Answer, deploy_wallet
+from tests.chain.wallets import HOSTILE, WalletBehaviour, deploy_wallet
 from tests.integration.orchestrator.governance.test_membership import header, rotation, signed
 from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, ContractSignersDouble, Rig
 from tests.support.orchestrator_rig import NETWORKS, Network, task_terms
@@ -106,12 +106,14 @@ def test_a_chain_that_does_not_answer(chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("answer", HOSTILE)
-def test_a_wallet_that_misbehaves_has_signed_nothing(real: Chain, anvil: Anvil, answer: Answer) -> None:
+def test_a_wallet_that_misbehaves_has_signed_nothing(
+    real: Chain, anvil: Anvil, answer: WalletBehaviour
+) -> None:
     assert not real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, answer)))
 
 
 def test_a_wallet_that_answers_at_length_is_believed(real: Chain, anvil: Anvil) -> None:
-    assert real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, Answer.HUGE)))
+    assert real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, WalletBehaviour.HUGE)))
 
 
 # --- what it costs the hub

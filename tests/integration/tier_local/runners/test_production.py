@@ -76,7 +76,7 @@ def federation(world: LocalWorld) -> Iterator[Federation]:
         federation.start(name)
     try:
         # Its log first: to ask the server takes seconds of processor time.
-        wait_until(federation.all_sites_are_in, "both sites are let in")
+        wait_until(federation.all_sites_connected, "both sites are let in")
         wait_until(lambda: federation.connected_sites() == list(SITES), "both sites are connected")
         yield federation
     finally:
@@ -427,7 +427,7 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
     for file in working.values():
         file.unlink(missing_ok=True)
     try:
-        wait_until(lambda: federation.times_let_in(kit.name), "it has signed in")
+        wait_until(lambda: federation.connection_count(kit.name), "it has signed in")
         job = start(arguments(federation, tmp_path, "round-8", network))
         wait_until(lambda: all(file.exists() and file.read_text() for file in working.values()), "both work")
         held_up = int(working["hospital-1"].read_text())
@@ -465,7 +465,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
 ) -> None:
     sites = [{"name": site} for site in (*SITES, willing.name)]
     network = federation.network_file("willing.json", sites=sites, min_sites=1, reply_timeout_seconds=100)
-    times_let_in = federation.times_let_in(willing.name)
+    connection_count = federation.connection_count(willing.name)
     hostile = subprocess.Popen(
         [sys.executable, "-m", "tests.support.hostile_participant", willing.folder, attack],
         cwd=REPOSITORY,
@@ -474,7 +474,7 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
         text=True,
     )
     try:
-        wait_until(lambda: federation.times_let_in(willing.name) > times_let_in, "it has signed in")
+        wait_until(lambda: federation.connection_count(willing.name) > connection_count, "it has signed in")
         job = start(arguments(federation, tmp_path, attack, network))
         memory_bytes = [0]
 

@@ -8,7 +8,7 @@ import pytest
 
 from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
-from tests.support.one_hospital import WORD, ask, make_site, make_task
+from tests.support.one_hospital import WORD, make_site, make_task, run_assignment
 from tests.support.task_specs import changed
 from tier_local.job.exchange import SiteFile, decode_failure, decode_reply
 from tier_local.training.learner import Learner
@@ -32,7 +32,7 @@ def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site
     tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
     manifest = Manifest.from_tensors(tensors)
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
-    failure = decode_failure(ask(site, other, "evaluate", manifest.encode(tensors)))
+    failure = decode_failure(run_assignment(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None
     assert "manifest does not match" in failure[1]
 
@@ -45,7 +45,7 @@ def test_a_hospital_works_with_the_parent_that_its_log_names(
     other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
     for kind in ("train", "evaluate"):
         failure = decode_failure(
-            ask(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
+            run_assignment(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
         )
         assert failure is not None
         assert "do not have the digest" in failure[1]
@@ -65,7 +65,7 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
     monkeypatch.setattr(Learner, "evaluate", fails)
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     with caplog.at_level(logging.ERROR):
-        failure = decode_failure(ask(site, spec, "evaluate", initial_adapter))
+        failure = decode_failure(run_assignment(site, spec, "evaluate", initial_adapter))
     assert failure is not None
     assert "ValueError" not in failure[1]
     assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()
@@ -80,5 +80,7 @@ def test_what_a_killed_trainer_left_goes_with_the_next_work(
     left = folder / "trainer-hospital-1" / "cache"
     left.mkdir(parents=True)
     (left / "records").write_text(WORD)
-    decode_reply(ask(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes()))
+    decode_reply(
+        run_assignment(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes())
+    )
     assert not left.parent.exists()

@@ -18,7 +18,7 @@ from tests.support.global_sim import (
     MANIFEST,
     SPEC,
     SimStore,
-    level_of,
+    adapter_level,
     loss_nats,
     make_adapter,
 )
@@ -93,7 +93,7 @@ def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> No
 
 def test_the_only_proposal_is_compared_with_the_parent() -> None:
     voter = Voter()
-    assert voter.scores(at_levels(level_of(INITIAL_ADAPTER) + 0.25)) == (250_000,)
+    assert voter.scores(at_levels(adapter_level(INITIAL_ADAPTER) + 0.25)) == (250_000,)
     assert voter.jobs == [["parent", "all"]]
 
 
@@ -130,7 +130,7 @@ def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[
 
 def test_a_loss_never_makes_a_proposal_broken() -> None:
     def brittle(data: bytes) -> float:
-        return math.nan if level_of(data) < -0.1 else loss_nats(data)
+        return math.nan if adapter_level(data) < -0.1 else loss_nats(data)
 
     voter = Voter(brittle, brittle, brittle)
     assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)

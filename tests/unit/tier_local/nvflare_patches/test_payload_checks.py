@@ -27,7 +27,7 @@ from nvflare.fuel.utils.fobs import fobs as fobs_module
 from nvflare.fuel.utils.fobs.datum import Datum
 from nvflare.private.fed.utils.fed_utils import fobs_initialize
 
-from tests.support.hostile_hospital import echoed_file, repeated_cookie, written_as_a_data_class
+from tests.support.hostile_hospital import echoed_file, encode_as_dataclass, repeated_cookie
 from tests.support.nvflare_patches import restore_nvflare
 from tier_local.nvflare_patches.filtered_cell import _set_minimal_client_props
 from tier_local.nvflare_patches.inbound_limiter import (
@@ -98,7 +98,7 @@ def test_no_message_says_how_values_of_a_type_are_written(monkeypatch: pytest.Mo
     restrict_decodable_types()
     for kind in (DataKind, LogWriterName):
         with pytest.raises((TypeError, ValueError)):
-            fobs.loads(written_as_a_data_class(kind))
+            fobs.loads(encode_as_dataclass(kind))
     assert get_class_name(LogWriterName) not in fobs_module._decomposers
     task = DXO(DataKind.METRICS, data={}).to_shareable()
     assert fobs.loads(fobs.dumps(task)) == task

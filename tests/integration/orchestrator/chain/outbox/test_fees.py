@@ -16,9 +16,9 @@ from tests.support.outbox_rig import (
     CONFIRMATIONS,
     MAX_FEE_WEI,
     STUCK_AFTER_S,
-    Fuse,
     Killed,
-    Setting,
+    KillSwitch,
+    OutboxRig,
     create_task,
     effects,
     queue_two,
@@ -26,13 +26,13 @@ from tests.support.outbox_rig import (
 
 
 @pytest.fixture
-def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
+def setting(tmp_path: Path, databases: Databases) -> Iterator[OutboxRig]:
     database = open_test_database(databases.new(tmp_path))
-    yield Setting(database)
+    yield OutboxRig(database)
     database.close()
 
 
-def get_stuck(setting: Setting, processor: OutboxProcessor) -> Intent:
+def get_stuck(setting: OutboxRig, processor: OutboxProcessor) -> Intent:
     """One intent whose transaction pays too little, for longer than it should wait."""
     setting.queue("create_task:x", create_task())
     processor.run_once()
@@ -44,7 +44,7 @@ def get_stuck(setting: Setting, processor: OutboxProcessor) -> Intent:
     return sent
 
 
-def test_a_stuck_transaction_is_replaced_at_its_nonce(setting: Setting) -> None:
+def test_a_stuck_transaction_is_replaced_at_its_nonce(setting: OutboxRig) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
     processor.run_once()
@@ -60,7 +60,7 @@ def test_a_stuck_transaction_is_replaced_at_its_nonce(setting: Setting) -> None:
     assert effects(setting, TaskCreated) == 1
 
 
-def test_it_waits_for_the_deadline_and_for_fees_that_grew(setting: Setting) -> None:
+def test_it_waits_for_the_deadline_and_for_fees_that_grew(setting: OutboxRig) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
     setting.clock.unix_s -= 1
@@ -73,7 +73,7 @@ def test_it_waits_for_the_deadline_and_for_fees_that_grew(setting: Setting) -> N
     assert len(setting.transactions(sent)) == 1, "it pays enough, only no block was made"
 
 
-def test_the_first_transaction_may_still_be_the_one_that_is_mined(setting: Setting) -> None:
+def test_the_first_transaction_may_still_be_the_one_that_is_mined(setting: OutboxRig) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
     processor.run_once()
@@ -90,7 +90,7 @@ def test_the_first_transaction_may_still_be_the_one_that_is_mined(setting: Setti
     assert effects(setting, TaskCreated) == 1
 
 
-def test_after_a_reorganisation_either_transaction_settles_the_intent(setting: Setting) -> None:
+def test_after_a_reorganisation_either_transaction_settles_the_intent(setting: OutboxRig) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
     processor.run_once()
@@ -114,7 +114,9 @@ def test_after_a_reorganisation_either_transaction_settles_the_intent(setting: S
     assert effects(setting, TaskCreated) == 1
 
 
-def test_no_replacement_pays_more_than_the_limit(setting: Setting, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_replacement_pays_more_than_the_limit(
+    setting: OutboxRig, caplog: pytest.LogCaptureFixture
+) -> None:
     processor = setting.processor()
     sent = get_stuck(setting, processor)
     setting.chain.base_fee_wei = MAX_FEE_WEI + 1
@@ -133,29 +135,29 @@ def test_no_replacement_pays_more_than_the_limit(setting: Setting, caplog: pytes
 def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
     tmp_path: Path, databases: Databases
 ) -> None:
-    burns_at, killed = 0, True
+    kill_at, killed = 0, True
     while killed:
-        burns_at += 1
-        folder = tmp_path / str(burns_at)
+        kill_at += 1
+        folder = tmp_path / str(kill_at)
         folder.mkdir()
         database = open_test_database(databases.new(folder))
-        setting = Setting(database)
+        setting = OutboxRig(database)
         queue_two(setting)
         setting.processor().run_once()
         setting.chain.base_fee_wei = 1_000
         setting.clock.unix_s += STUCK_AFTER_S
         try:
-            setting.finish(setting.processor(Fuse(burns_at)))
+            setting.finish(setting.processor(KillSwitch(kill_at)))
             killed = False
         except Killed:
             # The next process comes when fees are low again: the first bytes may be mined now.
-            setting.chain.base_fee_wei = 100 if burns_at % 2 else 1_000
+            setting.chain.base_fee_wei = 100 if kill_at % 2 else 1_000
             setting.finish(setting.processor())
-        assert effects(setting, TaskCreated) == 2, f"killed at step {burns_at}"
+        assert effects(setting, TaskCreated) == 2, f"killed at step {kill_at}"
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         assert [intent.nonce for intent in setting.intents()] == [0, 1]
         database.close()
-    assert burns_at > 10
+    assert kill_at > 10
 
 
 @pytest.mark.parametrize(

@@ -20,15 +20,23 @@ from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import GAS, LaneDouble
 from tests.support.orchestrator_rig import ADMIN, DEPLOYMENT, NETWORKS, signed_action, task_terms
-from tests.support.outbox_rig import CONFIRMATIONS, Fuse, Killed, Setting, create_task, effects, queue_two
+from tests.support.outbox_rig import (
+    CONFIRMATIONS,
+    Killed,
+    KillSwitch,
+    OutboxRig,
+    create_task,
+    effects,
+    queue_two,
+)
 
 pytestmark = pytest.mark.both_databases
 
 
 @pytest.fixture
-def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
+def setting(tmp_path: Path, databases: Databases) -> Iterator[OutboxRig]:
     database = open_test_database(databases.new(tmp_path))
-    yield Setting(database)
+    yield OutboxRig(database)
     database.close()
 
 
@@ -46,8 +54,8 @@ def pause(task: int) -> ExecuteAction:
 def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:
     folder.mkdir()
     database = open_test_database(databases.new(folder))
-    fuse = Fuse()
-    setting = Setting(database)
+    fuse = KillSwitch()
+    setting = OutboxRig(database)
     queue_two(setting)
     setting.finish(setting.processor(fuse))
     database.close()
@@ -57,19 +65,19 @@ def steps_of_a_whole_life(folder: Path, databases: Databases) -> int:
 def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases: Databases) -> None:
     steps = steps_of_a_whole_life(tmp_path / "whole", databases)
     assert steps > 20
-    for burns_at in range(1, steps + 1):
-        folder = tmp_path / str(burns_at)
+    for kill_at in range(1, steps + 1):
+        folder = tmp_path / str(kill_at)
         folder.mkdir()
         database = open_test_database(databases.new(folder))
-        setting = Setting(database)
+        setting = OutboxRig(database)
         queue_two(setting)
         with pytest.raises(Killed):
-            setting.finish(setting.processor(Fuse(burns_at)))
+            setting.finish(setting.processor(KillSwitch(kill_at)))
         # A block may be made while no process is there.
-        setting.chain.mine(burns_at % 2)
+        setting.chain.mine(kill_at % 2)
         setting.finish(setting.processor())
         assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2, (
-            f"killed at step {burns_at}"
+            f"killed at step {kill_at}"
         )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         database.close()
@@ -78,31 +86,31 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
 def test_killed_at_any_step_after_a_reorganisation_each_intent_has_one_effect(
     tmp_path: Path, databases: Databases
 ) -> None:
-    burns_at, killed = 0, True
+    kill_at, killed = 0, True
     while killed:
-        burns_at += 1
-        folder = tmp_path / str(burns_at)
+        kill_at += 1
+        folder = tmp_path / str(kill_at)
         folder.mkdir()
         database = open_test_database(databases.new(folder))
-        setting = Setting(database)
+        setting = OutboxRig(database)
         queue_two(setting)
         setting.settle(setting.processor())
         setting.chain.reorganise(setting.chain.head().number)
         setting.chain.mine(CONFIRMATIONS)
         try:
-            setting.finish(setting.processor(Fuse(burns_at)))
+            setting.finish(setting.processor(KillSwitch(kill_at)))
             killed = False
         except Killed:
             setting.finish(setting.processor())
         assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2, (
-            f"killed at step {burns_at}"
+            f"killed at step {kill_at}"
         )
         assert [intent.status for intent in setting.intents()] == [IntentStatus.FINAL] * 2
         database.close()
-    assert burns_at > 10
+    assert kill_at > 10
 
 
-def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(setting: Setting) -> None:
+def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task())
     processor = setting.processor()
     setting.settle(processor)
@@ -118,7 +126,7 @@ def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(setting: Set
     assert (after.status, after.is_final) == (IntentStatus.FINAL, True)
 
 
-def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(setting: Setting) -> None:
+def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task())
     processor = setting.processor()
     setting.settle(processor)
@@ -139,7 +147,9 @@ def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(setting
     assert effects(setting, TaskCreated) == 1
 
 
-def test_a_reverted_transaction_keeps_its_place_in_the_lane_after_a_reorganisation(setting: Setting) -> None:
+def test_a_reverted_transaction_keeps_its_place_in_the_lane_after_a_reorganisation(
+    setting: OutboxRig,
+) -> None:
     setting.queue("anchor:1", ANCHOR)
     processor = setting.processor()
     processor.run_once()
@@ -170,7 +180,7 @@ def approval_of_task_1() -> RelayApproval:
     return RelayApproval(message, message.sign(DEPLOYMENT.tasks_domain, node.key))
 
 
-def test_an_approval_that_comes_back_before_its_task_is_sent_anew(setting: Setting) -> None:
+def test_an_approval_that_comes_back_before_its_task_is_sent_anew(setting: OutboxRig) -> None:
     processor = setting.processor()
     setting.chain.send(admission())
     setting.chain.send(create_task())
@@ -189,7 +199,7 @@ def test_an_approval_that_comes_back_before_its_task_is_sent_anew(setting: Setti
     assert effects(setting, Approved) == 1
 
 
-def test_an_approval_waits_for_its_task_to_come_back(setting: Setting) -> None:
+def test_an_approval_waits_for_its_task_to_come_back(setting: OutboxRig) -> None:
     processor = setting.processor()
     setting.chain.send(admission())
     setting.queue("create_task:x", create_task())
@@ -208,7 +218,7 @@ def test_an_approval_waits_for_its_task_to_come_back(setting: Setting) -> None:
 
 
 def test_an_approval_that_reverts_because_it_was_there_already_is_refused_with_the_reason(
-    setting: Setting,
+    setting: OutboxRig,
 ) -> None:
     processor = setting.processor()
     setting.queue("admit:x", admission())
@@ -224,11 +234,11 @@ def test_an_approval_that_reverts_because_it_was_there_already_is_refused_with_t
     assert (refused.attempts, refused.is_final, refused.gas_used) == (2, True, GAS)
 
 
-def test_a_restart_sends_the_same_bytes(setting: Setting) -> None:
+def test_a_restart_sends_the_same_bytes(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task())
     with pytest.raises(Killed):
         # Dies after the signed bytes are stored, before they are sent.
-        setting.settle(setting.processor(Fuse(burns_at=4)))
+        setting.settle(setting.processor(KillSwitch(kill_at=4)))
     (stored,) = setting.intents()
     assert stored.status is IntentStatus.SIGNED
     bytes_before = setting.transactions(stored)
@@ -239,7 +249,7 @@ def test_a_restart_sends_the_same_bytes(setting: Setting) -> None:
     assert mined.gas_used > 0
 
 
-def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(setting: Setting) -> None:
+def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task())
     processor = setting.processor()
     processor.run_once()
@@ -248,7 +258,7 @@ def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(setting: Setting
     assert effects(setting, TaskCreated) == 1
 
 
-def test_several_intents_go_into_one_block(setting: Setting) -> None:
+def test_several_intents_go_into_one_block(setting: OutboxRig) -> None:
     setting.queue("create_task:x", create_task())
     setting.queue("pause:x", pause(1))
     for network in NETWORKS:
@@ -259,7 +269,7 @@ def test_several_intents_go_into_one_block(setting: Setting) -> None:
     assert len(setting.chain.state.nodes) == len(NETWORKS)
 
 
-def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: Setting) -> None:
+def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: OutboxRig) -> None:
     setting.queue("pause:x", pause(7))
     setting.queue("create_task:x", create_task())
     setting.settle(setting.processor())
@@ -272,7 +282,7 @@ def test_a_refused_call_is_recorded_with_its_reason_and_uses_no_nonce(setting: S
     assert event.facts["reason"] == "TaskUnknown"
 
 
-def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting: Setting) -> None:
+def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting: OutboxRig) -> None:
     setting.queue("anchor:1", ANCHOR)
     processor = setting.processor()
     processor.run_once()
@@ -284,7 +294,7 @@ def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(setting
     assert intent.gas_used > 0
 
 
-def test_a_refused_intent_may_be_asked_for_again(setting: Setting) -> None:
+def test_a_refused_intent_may_be_asked_for_again(setting: OutboxRig) -> None:
     setting.queue("pause:x", pause(1))
     processor = setting.processor()
     setting.settle(processor)
@@ -296,7 +306,7 @@ def test_a_refused_intent_may_be_asked_for_again(setting: Setting) -> None:
     assert setting.intents()[0].attempts == 2
 
 
-def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(setting: Setting) -> None:
+def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(setting: OutboxRig) -> None:
     first = setting.queue("pause:x", pause(1))
     assert setting.queue("pause:x", pause(1)).id == first.id
     with pytest.raises(ConflictError):
@@ -305,7 +315,7 @@ def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(s
 
 @pytest.mark.parametrize("swallows", [False, True])
 def test_a_nonce_taken_by_another_program_is_replaced(
-    setting: Setting, swallows: bool, monkeypatch: pytest.MonkeyPatch
+    setting: OutboxRig, swallows: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also where one of several endpoints takes every transaction, and refuses none."""
     if swallows:
@@ -327,7 +337,7 @@ def test_a_nonce_taken_by_another_program_is_replaced(
     assert effects(setting, TaskCreated) == 1
 
 
-def test_two_workers_at_once_do_not_double_an_effect(setting: Setting) -> None:
+def test_two_workers_at_once_do_not_double_an_effect(setting: OutboxRig) -> None:
     queue_two(setting)
     first, second = setting.processor(), setting.processor()
     with setting.database.read() as unit:
@@ -341,7 +351,7 @@ def test_two_workers_at_once_do_not_double_an_effect(setting: Setting) -> None:
     assert effects(setting, TaskCreated) == LaneDouble(setting.chain).next_nonce() == 2
 
 
-def test_a_node_that_is_down_delays_and_loses_nothing(setting: Setting) -> None:
+def test_a_node_that_is_down_delays_and_loses_nothing(setting: OutboxRig) -> None:
     queue_two(setting)
     processor = setting.processor()
     setting.chain.broken = True
