@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import get_args
 
-import pyrevm
+import pytest
 from eth_utils.crypto import keccak
 
 from contracts.protocol import abi
@@ -34,10 +34,11 @@ class EvmChain:
     """A new deployment with a treasury, on a chain of its own."""
 
     def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
-        self._evm = pyrevm.EVM()
+        self._pyrevm = pytest.importorskip("pyrevm", reason="pyrevm needs Python 3.11 or 3.12")
+        self._evm = self._pyrevm.EVM()
         self.block, self.now_unix_s = 5_000, 1_800_000_000
         self.mine()
-        self._evm.insert_account_info(YES_WALLET, pyrevm.AccountInfo(code=_YES_CODE))
+        self._evm.insert_account_info(YES_WALLET, self._pyrevm.AccountInfo(code=_YES_CODE))
         self._deployed = 0
         self.token = self._deploy("TestToken", _DEPLOYER)
         randomness, settlement = self._deploy("BlockhashRandomness"), self._deploy("Settlement")
@@ -69,7 +70,7 @@ class EvmChain:
         """Move on by some blocks, and in time."""
         self.block += blocks
         self.now_unix_s += seconds
-        self._evm.set_block_env(pyrevm.BlockEnv(number=self.block, timestamp=self.now_unix_s))
+        self._evm.set_block_env(self._pyrevm.BlockEnv(number=self.block, timestamp=self.now_unix_s))
 
     def block_hash(self, number: int) -> str:
         """The hash that this chain gives for a height."""
