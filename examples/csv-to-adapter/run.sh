@@ -37,6 +37,10 @@ collegium local train --spec "$out/task/task.json" --network "$out/network.json"
   --parent "$out/task/adapter.safetensors" --out "$out/round-1"
 
 echo "== 5. Export the adapter"
-# --base is the name under which PEFT will load the base model.
+# A task records the name and commit of a Hugging Face model, but not the path of a local one.
+base=()
+if [[ -d $model ]]; then
+  base=(--base "$model")
+fi
 collegium local export --task "$out/task/task.json" --adapter "$out/round-1/adapter.safetensors" \
-  --model-cache "$out/models" --base "${model#hub:}" --out "$out/adapter"
+  --model-cache "$out/models" "${base[@]}" --out "$out/adapter"

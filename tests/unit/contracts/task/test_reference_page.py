@@ -1,0 +1,68 @@
+"""Keeps `docs/reference/task-spec.md` in step with the models that it describes."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Literal, get_args, get_origin
+
+import pytest
+from pydantic import BaseModel
+
+from contracts.api.drafts import TaskDraft
+from contracts.protocol.terms import DEFAULT_TERMS, Terms
+from contracts.task import TaskSpec
+from tests.support.paths import REPOSITORY
+from tier_local.data.task_files import read_draft
+
+PAGE = (REPOSITORY / "docs/reference/task-spec.md").read_text()
+
+
+def first_code_block(language: str) -> str:
+    block: str = re.findall(rf"^```{language}\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)[0]
+    return block
+
+
+def keys_and_values(annotation: object) -> Iterator[str]:
+    """Yield the JSON keys and literal values of a type, recursively."""
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            yield field.alias or name
+            yield from keys_and_values(field.annotation)
+    elif get_origin(annotation) is Literal:
+        yield from get_args(annotation)
+    else:
+        for argument in get_args(annotation):
+            yield from keys_and_values(argument)
+
+
+def test_example_spec_is_valid() -> None:
+    spec = TaskSpec.parse(first_code_block("json").encode())
+
+    assert spec.model_fields_set == set(TaskSpec.model_fields)
+
+
+def test_example_draft_is_valid(tmp_path: Path) -> None:
+    draft = tmp_path / "task.toml"
+    draft.write_text(first_code_block("toml"))
+
+    assert read_draft(draft).data.kind == "chat"
+
+
+def test_search_reaches_nested_models() -> None:
+    assert {"revision", "dtype", "warmup_steps", "multi_krum"} <= set(keys_and_values(TaskSpec))
+
+
+@pytest.mark.parametrize("model", [TaskSpec, TaskDraft, Terms])
+def test_page_names_every_key_and_value(model: type[BaseModel]) -> None:
+    missing = {name for name in keys_and_values(model) if not re.search(rf'`"?{re.escape(name)}"?`', PAGE)}
+
+    assert missing == set()
+
+
+def test_page_gives_the_default_terms() -> None:
+    section = PAGE.partition("\n## On-chain terms\n")[2]
+    rows = re.findall(r"^\| `(\w+)` \| ([\d,]+)", section, re.MULTILINE)
+
+    documented = {name: int(default.replace(",", "")) for name, default in rows}
+
+    assert documented == {name: value for name, value in DEFAULT_TERMS.items() if isinstance(value, int)}
