@@ -48,7 +48,7 @@ class Anvil:
         self.mine()
 
     @contextmanager
-    def undone(self) -> Iterator[None]:
+    def rolled_back(self) -> Iterator[None]:
         """After the block, the chain is as before it: much quicker than deploying again."""
         snapshot = self.rpc("evm_snapshot")
         try:

@@ -44,7 +44,7 @@ def played(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 @pytest.fixture(scope="session")
 def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainHistory]:
     """A chain of its own on which the story was told. Only to be read."""
-    folder = tmp_path_factory.mktemp("story")
+    folder = tmp_path_factory.mktemp("history")
     with running_anvil(folder / "anvil.log") as running:
         yield build_history(running, folder / "artifacts")
 

@@ -40,11 +40,11 @@ def attack(target: Target, log: AttemptLog, _times: int) -> None:
         timeout=_WORK_S,
     )
     *attempts, read = json.loads(done.stdout)
-    log.record(NAME, "read a file of the server's", refused=read == {"reads": ""}, answer=read)
+    log.record(NAME, "read a file of the server's", refused=read == {"reads": ""}, outcome=read)
     for attempt in attempts:
         what = f"{attempt.get('what', 'dial')} to {attempt['to']} as {attempt['as']}"
         refused = attempt["reply"][0] not in ("ok", None)
-        log.record(NAME, what, refused=refused, answer=attempt["reply"])
+        log.record(NAME, what, refused=refused, outcome=attempt["reply"])
 
 
 def _running_job(target: Target) -> tuple[str, str]:

@@ -39,12 +39,12 @@ def attack(target: Target, log: AttemptLog, times: int) -> None:
                     NAME, operation.name, response, allowed=allowed or operation.name == "create_token"
                 )
                 if SECRET_SITE in response.text:
-                    log.record(NAME, f"read by {operation.name}", refused=False, response=response.text)
+                    log.record(NAME, f"read by {operation.name}", refused=False, outcome=response.text)
             for path, body in _forged(target, victim):
                 log.record_response(NAME, path, client.post(path, json=body))
             for path, body in _no_op_messages(target):
                 response = client.post(path, json=body)
-                log.record(NAME, path, refused="nothing_changes" in response.text, response=response.text)
+                log.record(NAME, path, refused="nothing_changes" in response.text, outcome=response.text)
 
 
 def _no_op_messages(target: Target) -> Iterator[tuple[str, dict[str, object]]]:

@@ -4,7 +4,7 @@ from orchestrator.web.access import permissions
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
 
-NAME = "thief of a token"
+NAME = "stolen token"
 ADDRESS = "127.0.0.67"
 ALLOWED_OPERATION = "get_metrics"
 

@@ -8,7 +8,7 @@ from orchestrator.web.access import permissions
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
 
-NAME = "stranger"
+NAME = "unauthenticated"
 ADDRESS = "127.0.0.66"
 JUNK = (
     b"GET / HTTP/1.1\r\nHost: hub\r\n" + b"X-Long: " + b"a" * 300_000 + b"\r\n\r\n",
@@ -42,7 +42,7 @@ def _send_junk(target: Target, log: AttemptLog) -> None:
             try:
                 connection.sendall(junk)
             except OSError:
-                log.record(NAME, "junk", refused=True, response="closed")
+                log.record(NAME, "junk", refused=True, outcome="closed")
         with target.admin() as admin:
             response = admin.get("/v1/nodes")
-            log.record(NAME, "keep a member out", refused=response.is_success, response=response.status_code)
+            log.record(NAME, "keep a member out", refused=response.is_success, outcome=response.status_code)
