@@ -82,7 +82,7 @@ def _context(file: str) -> ssl.SSLContext:
 def _combine_bundles(file: str) -> str:
     """Concatenate the bundles in an in-memory file, so that nothing is left behind after a crash."""
     _context(file)
-    descriptor = os.memfd_create("authorities")
+    descriptor = os.memfd_create("ca-bundle")
     with open(descriptor, "wb", closefd=False) as joined:
         for each in filter(None, (file, ssl.get_default_verify_paths().cafile)):
             joined.write(Path(each).read_bytes() + b"\n")

@@ -48,8 +48,8 @@ def list_rounds(
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
     """Get a round."""
     with services.database.read() as unit:
-        (answer,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
-    return json_response(answer, HTTPStatus.OK)
+        (response,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
+    return json_response(response, HTTPStatus.OK)
 
 
 @router.get("/{round_number}/reports", operation_id="list_reports")

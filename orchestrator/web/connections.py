@@ -232,7 +232,7 @@ class Connection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         """Stop the header timeout, and limit pipelining."""
         if len(self.pipeline) >= MAX_PIPELINED:
-            raise ValueError("too many requests before the first was answered")
+            raise ValueError("too many pipelined requests")
         self._due_s, self._unread_bytes = None, 0
         super().on_headers_complete()
 

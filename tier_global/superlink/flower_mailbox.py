@@ -74,11 +74,11 @@ class FlowerMailbox:
         self._probe_silent_nodes()
         return [delivery for sent, delivery in ended if not sent.is_probe]
 
-    def _find_lost(self, answered: Collection[str]) -> list[str]:
+    def _find_lost(self, replied: Collection[str]) -> list[str]:
         """Return the messages with no trace of a reply although their node replied to a later one."""
         lost, newer_answered = [], set[int]()
         for message_id, sent in reversed(self._pending.items()):
-            if message_id in answered:
+            if message_id in replied:
                 newer_answered.add(sent.node_id)
             elif sent.node_id in newer_answered and not self._replies.is_in_transit(message_id):
                 lost.append(message_id)

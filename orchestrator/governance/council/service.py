@@ -312,8 +312,8 @@ def load_actions(
             before, MAX_ACTIONS, valid_unix_s=chain_time_unix_s(unit, clock)
         )
     numbers = {record.digest: record.id for record in found}
-    answers = [response for response in _responses(unit, found, clock) if status in (None, response.status)]
-    return Page.from_rows(answers, limit, lambda response: (numbers[response.action],))
+    responses = [response for response in _responses(unit, found, clock) if status in (None, response.status)]
+    return Page.from_rows(responses, limit, lambda response: (numbers[response.action],))
 
 
 def release_actions(database: Database, clock: Clock) -> None:

@@ -231,8 +231,8 @@ def _can_average_updates(template: TaskSpec) -> bool:
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
     """Find the errors that hospitals would report, as far as that is possible without a tokenizer."""
-    answers = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
-    plain = [" ".join(unicodedata.normalize("NFKC", response).split()) for response in answers]
+    completions = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
+    plain = [" ".join(unicodedata.normalize("NFKC", each).split()) for each in completions]
     if "" in plain:
         yield InvalidDraftError("labels", "invalid", "a label is empty")
     if len(set(plain)) < len(plain):
