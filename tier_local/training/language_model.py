@@ -183,7 +183,7 @@ class LanguageModel:
             del self._decoder.forward
 
 
-class _DecoderFinished(Exception):
+class _DecoderFinished(Exception):  # noqa: N818 (control flow, not an error)
     """Control flow, not an error: leaves the forward pass before the LM head runs."""
 
     def __init__(self, output: Any) -> None:

@@ -87,7 +87,7 @@ def _patch_forward(block: nn.Module, forward: Callable[..., object]) -> Iterator
         del block.forward
 
 
-class _BlockReached(Exception):
+class _BlockReached(Exception):  # noqa: N818 (control flow, not an error)
     """Control flow, not an error: leaves the forward pass before the first adapted block runs."""
 
     def __init__(self, hidden: Tensor) -> None:
