@@ -23,7 +23,7 @@ TaskTemplateInPath = Annotated[Digest, Path(description="the digest of the templ
 _TASK_TEMPLATES = Listing("task_templates", (str,))
 
 
-@router.get("/task_templates")
+@router.get("/task-templates")
 def list_task_templates(
     services: ServicesOfApp, _: Caller, paging: PagingOfRequest
 ) -> ListPage[TaskTemplateResponse]:
@@ -37,13 +37,13 @@ def list_task_templates(
     )
 
 
-@router.put("/task_templates/{digest}")
+@router.put("/task-templates/{digest}")
 def put_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> TaskTemplateResponse:
     """Make an uploaded spec a task template. The spec and its initial adapter are then never deleted."""
     return services[DraftService].add_template(digest)
 
 
-@router.delete("/task_templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
+@router.delete("/task-templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
 def delete_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> None:
     """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
