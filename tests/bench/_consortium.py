@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tier_local.training.learner import Learner, PerExampleMetrics
 
 
-def processes() -> ProcessPoolExecutor:
+def process_pool() -> ProcessPoolExecutor:
     """One for each core."""
     return ProcessPoolExecutor(mp_context=multiprocessing.get_context("spawn"))
 
@@ -41,24 +41,24 @@ class Consortium:
         """A hospital's adapter after a round."""
         return self.pool.submit(_train, self.model, self.spec, parent, examples, seed, round_number)
 
-    def measure(
+    def evaluate(
         self, adapters: Mapping[str, Tensors], examples: Sequence["Example"]
     ) -> Future[dict[str, "PerExampleMetrics"]]:
         """What each adapter makes of every example."""
-        return self.pool.submit(_measure, self.model, self.spec, adapters, examples)
+        return self.pool.submit(_evaluate, self.model, self.spec, adapters, examples)
 
 
 def next_parent(networks: Sequence[Sequence[Future[Tensors]]], parent: Tensors, space: Space) -> Tensors:
     """Each network folds its hospitals' adapters, then all networks' are folded."""
 
-    def fold(adapters: Sequence[Tensors]) -> Tensors:
+    def average(adapters: Sequence[Tensors]) -> Tensors:
         contributions = [
             Contribution(f"0x{number:040x}", str(number), adapter)
             for number, adapter in enumerate(adapters, start=1)
         ]
         return aggregate(Mean(rule="mean", space=space), contributions, parent=parent)
 
-    return fold([fold([hospital.result() for hospital in network]) for network in networks])
+    return average([average([hospital.result() for hospital in network]) for network in networks])
 
 
 def _train(
@@ -67,7 +67,7 @@ def _train(
     return _learner(model, spec).train(parent, examples, seed, round_number, lambda *_: None).tensors
 
 
-def _measure(
+def _evaluate(
     model: Path, spec: TaskSpec, adapters: Mapping[str, Tensors], examples: Sequence["Example"]
 ) -> dict[str, "PerExampleMetrics"]:
     return _learner(model, spec).evaluate_per_example(adapters, examples, lambda *_: None)

@@ -19,7 +19,7 @@ from contracts.aggregation.spec import Space
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
 from deploy.demo.custom_data import DEMO_MODEL, SampledRows
-from tests.bench._consortium import Consortium, next_parent, processes
+from tests.bench._consortium import Consortium, next_parent, process_pool
 from tests.bench._rows import Row
 from tests.support.task_specs import task_spec
 from tier_local.evaluation.intervals import bootstrap_mean
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tier_local.training.encoding import Encoder, Example
 
 HOSPITALS, HOSPITALS_PER_NETWORK = 9, 3
-ROUNDS, STEPS, BATCH_RECORDS = 3, 8, 4
+ROUNDS, STEPS, BATCH_SIZE = 3, 8, 4
 """Steps are of a hospital in a round."""
 RECORDS = 400
 """Of a hospital; about a tenth is held out."""
@@ -40,18 +40,18 @@ MAX_TOKENS = 128
 
 def rows(data_folder: Path, cache: Path) -> list[Row]:
     """``training.federated_vs_central_nats`` and the two like it, on the folder's nine files."""
-    found = _losses(data_folder, cache)
-    alone = min((name for name in found if name.startswith("alone")), key=lambda name: found[name].mean())
-    what = (
-        f"{ROUNDS} rounds of {STEPS} steps of {BATCH_RECORDS} records of at most {MAX_TOKENS} tokens; loss "
-        + ", ".join(f"{name} {losses_B.mean():.3f}" for name, losses_B in found.items())
+    losses = _losses(data_folder, cache)
+    alone = min((name for name in losses if name.startswith("alone")), key=lambda name: losses[name].mean())
+    setup = (
+        f"{ROUNDS} rounds of {STEPS} steps of {BATCH_SIZE} records of at most {MAX_TOKENS} tokens; loss "
+        + ", ".join(f"{name} {losses_B.mean():.3f}" for name, losses_B in losses.items())
     )
 
     def row(name: str, one: str, other: str, target: float) -> Row:
-        more = bootstrap_mean(found[one] - found[other])
-        assert more.low is not None, f"{one} and {other} learnt the same"
-        how = f"{one} less {other}, 95 % interval {more.low:+.4f} to {more.high:+.4f}; {what}"
-        return Row.at_most(f"training.{name}_nats", more.value, "nats", target, how)
+        difference = bootstrap_mean(losses[one] - losses[other])
+        assert difference.low is not None, f"{one} and {other} learnt the same"
+        how = f"{one} less {other}, 95 % interval {difference.low:+.4f} to {difference.high:+.4f}; {setup}"
+        return Row.at_most(f"training.{name}_nats", difference.value, "nats", target, how)
 
     return [
         row("federated_vs_central", "federated", "central", 0.05),
@@ -67,7 +67,7 @@ def _spec(steps: int, batch_size: int, rounds: int) -> TaskSpec:
         training={
             "steps": steps,
             "batch_size": batch_size,
-            "micro_batch_size": BATCH_RECORDS,
+            "micro_batch_size": BATCH_SIZE,
             "learning_rate": 1e-3,
             "schedule": {"warmup_steps": 2, "shape": "cosine", "rounds": rounds},
             "seed": 1,
@@ -85,52 +85,66 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
 
     torch.manual_seed(1)
     model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
-    spec = _spec(STEPS, BATCH_RECORDS, ROUNDS)
+    spec = _spec(STEPS, BATCH_SIZE, ROUNDS)
     tokenizer = load_tokenizer(model)
     encoder = Encoder(tokenizer, spec.data)
     files = sorted(data_folder.glob("*.jsonl*"))
     if len(files) != HOSPITALS:
         raise SystemExit(f"{data_folder} has {len(files)} files of records, and {HOSPITALS} are needed")
-    train, heldout = zip(*(_records(file, spec, encoder, tokenizer) for file in files), strict=True)
-    first = create_initial_adapter(spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1)
+    train, heldout = zip(*(_split_examples(file, spec, encoder, tokenizer) for file in files), strict=True)
+    initial_adapter = create_initial_adapter(
+        spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1
+    )
 
-    with processes() as pool:
+    with process_pool() as pool:
         # One run, so that the optimiser keeps its memory, as it would.
-        central = Consortium(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_RECORDS, 1), pool).train(
-            first, [example for examples in train for example in examples], "central", 1
+        central = Consortium(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_SIZE, 1), pool).train(
+            initial_adapter, [example for examples in train for example in examples], "central", 1
         )
         consortium = Consortium(model, spec, pool)
-        adapters = {"base": first, **_in_rounds(consortium, first, train), "central": central.result()}
-        measured = [consortium.measure(adapters, examples) for examples in heldout]
-    return {name: np.concatenate([each.result()[name].losses_nats for each in measured]) for name in adapters}
+        adapters = {
+            "base": initial_adapter,
+            **_train_federated(consortium, initial_adapter, train),
+            "central": central.result(),
+        }
+        evaluations = [consortium.evaluate(adapters, examples) for examples in heldout]
+    return {
+        name: np.concatenate([each.result()[name].losses_nats for each in evaluations]) for name in adapters
+    }
 
 
-def _in_rounds(
-    consortium: Consortium, first: Tensors, train: Sequence[Sequence["Example"]]
+def _train_federated(
+    consortium: Consortium, initial_adapter: Tensors, train: Sequence[Sequence["Example"]]
 ) -> dict[str, Tensors]:
     """What all networks have after all rounds, by either fold, and what each has alone."""
 
-    def of_network(network: int, parent: Tensors, number: int) -> list[Future[Tensors]]:
+    def train_network(network: int, parent: Tensors, number: int) -> list[Future[Tensors]]:
         hospitals = range(network * HOSPITALS_PER_NETWORK, (network + 1) * HOSPITALS_PER_NETWORK)
         return [
             consortium.train(parent, train[each], f"{each} in round {number}", number) for each in hospitals
         ]
 
-    everybody = range(HOSPITALS // HOSPITALS_PER_NETWORK)
+    all_networks = range(HOSPITALS // HOSPITALS_PER_NETWORK)
     # The first round is the same, whoever is folded with whom.
-    after_first = [of_network(network, first, 1) for network in everybody]
+    after_first = [train_network(network, initial_adapter, 1) for network in all_networks]
 
-    def last(networks: Sequence[int], space: Space) -> Tensors:
-        parent = next_parent([after_first[network] for network in networks], first, space)
+    def final_adapter(networks: Sequence[int], space: Space) -> Tensors:
+        parent = next_parent([after_first[network] for network in networks], initial_adapter, space)
         for number in range(2, ROUNDS + 1):
-            parent = next_parent([of_network(network, parent, number) for network in networks], parent, space)
+            parent = next_parent(
+                [train_network(network, parent, number) for network in networks], parent, space
+            )
         return parent
 
-    alone = {f"alone {network + 1}": last([network], "updates") for network in everybody}
-    return {"federated": last(everybody, "updates"), "by factors": last(everybody, "factors"), **alone}
+    alone = {f"alone {network + 1}": final_adapter([network], "updates") for network in all_networks}
+    return {
+        "federated": final_adapter(all_networks, "updates"),
+        "by factors": final_adapter(all_networks, "factors"),
+        **alone,
+    }
 
 
-def _records(
+def _split_examples(
     file: Path, spec: TaskSpec, encoder: "Encoder", tokenizer: Any
 ) -> tuple[Sequence["Example"], Sequence["Example"]]:
     """A hospital's examples to learn from, and those held out, with near copies on one side."""
@@ -139,15 +153,15 @@ def _records(
     from tier_local.data.split import split_records
     from tier_local.training.records import RecordReader
 
-    some = SampledRows.sample(file, RECORDS)
-    checked = DataChecker(spec.data, tokenizer).check({some: Layout.detect(some, {})}, lambda _done: None)
+    sample = SampledRows.sample(file, RECORDS)
+    checked = DataChecker(spec.data, tokenizer).check({sample: Layout.detect(sample, {})}, lambda _done: None)
     reader = RecordReader(spec.data)
     examples = encoder.encode([reader.record(line) for line in checked.lines]).examples
     texts = [record_text(line) for line in checked.lines]
-    is_out = split_records(texts, np.array(checked.strata)).is_held_out.tolist()
+    held_out_mask = split_records(texts, np.array(checked.strata)).is_held_out.tolist()
     return (
-        [example for example, is_held_out in zip(examples, is_out, strict=True) if not is_held_out],
-        [example for example, is_held_out in zip(examples, is_out, strict=True) if is_held_out][
+        [example for example, is_held_out in zip(examples, held_out_mask, strict=True) if not is_held_out],
+        [example for example, is_held_out in zip(examples, held_out_mask, strict=True) if is_held_out][
             :HELDOUT_RECORDS
         ],
     )

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Load:
+class LoadResult:
     """What some clients saw."""
 
     seconds: float
@@ -28,36 +28,36 @@ class Load:
         return sorted(self.latencies_s)[len(self.latencies_s) * 99 // 100]
 
 
-def ask_for_a_while(port: int, path: str, headers: dict[str, str], clients: int, seconds: float) -> Load:
+def generate_load(port: int, path: str, headers: dict[str, str], clients: int, seconds: float) -> LoadResult:
     """Every client asks again as soon as it has its answer; an answer other than 200 is an error."""
     lines = [f"GET {path} HTTP/1.1", f"Host: 127.0.0.1:{port}", *(f"{k}: {v}" for k, v in headers.items())]
     request = ("\r\n".join(lines) + "\r\n\r\n").encode()
-    return asyncio.run(_ask(port, request, clients, seconds))
+    return asyncio.run(_run_clients(port, request, clients, seconds))
 
 
-async def _ask(port: int, request: bytes, clients: int, seconds: float) -> Load:
+async def _run_clients(port: int, request: bytes, clients: int, seconds: float) -> LoadResult:
     connections = [await asyncio.open_connection("127.0.0.1", port) for _ in range(clients)]
-    began_s = time.perf_counter()
-    found = await asyncio.gather(
-        *(_client(reader, writer, request, began_s + seconds) for reader, writer in connections)
+    start_s = time.perf_counter()
+    results = await asyncio.gather(
+        *(_client(reader, writer, request, start_s + seconds) for reader, writer in connections)
     )
-    taken_s = time.perf_counter() - began_s
+    elapsed_s = time.perf_counter() - start_s
     for _, writer in connections:
         writer.close()
-    return Load(taken_s, tuple(latency for latencies in found for latency in latencies))
+    return LoadResult(elapsed_s, tuple(latency for latencies in results for latency in latencies))
 
 
 async def _client(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, request: bytes, until_s: float
 ) -> list[float]:
     latencies_s = []
-    while (asked_s := time.perf_counter()) < until_s:
+    while (sent_s := time.perf_counter()) < until_s:
         writer.write(request)
         head = await reader.readuntil(b"\r\n\r\n")
         if not head.startswith(b"HTTP/1.1 200 "):
             raise RuntimeError(head.decode(errors="replace"))
         await reader.readexactly(_content_length(head))
-        latencies_s.append(time.perf_counter() - asked_s)
+        latencies_s.append(time.perf_counter() - sent_s)
     return latencies_s
 
 

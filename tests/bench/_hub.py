@@ -83,14 +83,14 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
         **settings,
     }
     with process([Path(sys.executable).with_name("collegium"), "serve"], folder, environment) as running:
-        wait_until_it_answers(f"http://127.0.0.1:{port}/healthz", running)
+        wait_until_ready(f"http://127.0.0.1:{port}/healthz", running)
         yield ServedHub(port, token, running.pid, database_url)
 
 
-def wait_until_it_answers(url: str, running: "subprocess.Popen[bytes]") -> None:
+def wait_until_ready(url: str, running: "subprocess.Popen[bytes]") -> None:
     """Return at the first answer of 2xx."""
-    give_up_s = time.monotonic() + READY_TIMEOUT_S
-    while time.monotonic() < give_up_s:
+    deadline_s = time.monotonic() + READY_TIMEOUT_S
+    while time.monotonic() < deadline_s:
         if running.poll() is not None:
             raise RuntimeError(f"the process ended with {running.returncode}")
         try:

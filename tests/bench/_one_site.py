@@ -30,17 +30,17 @@ if TYPE_CHECKING:
     from tier_local.training.encoding import Encoder, Example
     from tier_local.training.learner import Learner
 
-STEPS, BATCH_RECORDS = 4, 8
-TURNS = 2
+STEPS, BATCH_SIZE = 4, 8
+REPETITIONS = 2
 THREADS = 2
 RECORDS = 256
-TRAINING = {"steps": STEPS, "batch_size": BATCH_RECORDS, "learning_rate": 2e-4, "seed": 1}
+TRAINING = {"steps": STEPS, "batch_size": BATCH_SIZE, "learning_rate": 2e-4, "seed": 1}
 SPEC = task_spec(
     adapter={"method": "lora", "rank": 16, "alpha": 32},
     data={"kind": "chat", "max_tokens": 512},
     training=TRAINING,
 )
-SAVING_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "gradient_checkpointing": True})
+LOW_MEMORY_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "gradient_checkpointing": True})
 """The same steps in little memory."""
 
 
@@ -50,28 +50,31 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
     file = sorted(data_folder.glob("*.jsonl.gz"))[3]
     ours, theirs = zip(
         *(
-            (_in_own_process(_ours, model, file), _in_own_process(_trainers, model, file))
-            for _ in range(TURNS)
+            (
+                _in_own_process(_learner_throughput, model, file),
+                _in_own_process(_trainer_throughput, model, file),
+            )
+            for _ in range(REPETITIONS)
         ),
         strict=True,
     )
-    between_steps, most = _in_own_process(_memory, model, file)
-    what = f"SmolLM2, LoRA of rank 16 on all linear layers, {STEPS} steps of {BATCH_RECORDS} records"
+    between_steps, peak = _in_own_process(_memory, model, file)
+    setup = f"SmolLM2, LoRA of rank 16 on all linear layers, {STEPS} steps of {BATCH_SIZE} records"
     return [
         Row.at_least(
             "training.tokens_vs_trainer",
             max(ours) / max(theirs),
             "×",
             1.0,
-            f"{max(ours):.0f} answer tokens a second, transformers' Trainer {max(theirs):.0f}; {what}",
+            f"{max(ours):.0f} answer tokens a second, transformers' Trainer {max(theirs):.0f}; {setup}",
         ),
         Row.at_most(
             "training.copy_overhead",
-            most,
+            peak,
             "×",
             0.25,
             "most memory of a site above its start, the adapter and its optimiser, by the model's file, with "
-            f"gradient_checkpointing and a record at a time; {between_steps:.2f} between steps; {what}",
+            f"gradient_checkpointing and a record at a time; {between_steps:.2f} between steps; {setup}",
         ),
     ]
 
@@ -96,13 +99,13 @@ def _records(file: Path) -> list[Record]:
     ]
 
 
-def _ours(model: Path, file: Path) -> float:
+def _learner_throughput(model: Path, file: Path) -> float:
     """Answer tokens a second."""
     encoder, parent, examples = _task(model, file)
     learner = _learner(model, SPEC, encoder)
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     trained = learner.train(parent, examples, "1", 1, lambda *_: None)
-    return trained.trained_tokens / (time.perf_counter() - began_s)
+    return trained.trained_tokens / (time.perf_counter() - start_s)
 
 
 def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Example"]]:
@@ -123,7 +126,7 @@ def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
     return Learner(model, spec, encoder, THREADS)
 
 
-def _trainers(model: Path, file: Path) -> float:
+def _trainer_throughput(model: Path, file: Path) -> float:
     """The same by transformers' Trainer."""
     import torch
     from transformers import DataCollatorForSeq2Seq, Trainer, TrainingArguments
@@ -134,12 +137,12 @@ def _trainers(model: Path, file: Path) -> float:
 
     torch.set_num_threads(THREADS)
     tokenizer = load_tokenizer(model)
-    learnt: list[int] = []
+    target_tokens: list[int] = []
 
     class Counting(DataCollatorForSeq2Seq):  # type: ignore[misc]
         def __call__(self, features: Sequence[Any], return_tensors: str | None = None) -> Any:
             batch = super().__call__(features, return_tensors)
-            learnt.append(int((batch["labels"] != -100).sum()))
+            target_tokens.append(int((batch["labels"] != -100).sum()))
             return batch
 
     examples = Encoder(tokenizer, SPEC.data).encode(_records(file)).examples
@@ -152,8 +155,8 @@ def _trainers(model: Path, file: Path) -> float:
                 "input_ids": example.input_ids.tolist(),
                 "attention_mask": [1] * len(example.input_ids),
                 "labels": [
-                    int(t) if is_learnt else -100
-                    for t, is_learnt in zip(example.input_ids, example.loss_mask, strict=True)
+                    int(t) if is_target else -100
+                    for t, is_target in zip(example.input_ids, example.loss_mask, strict=True)
                 ],
             }
             for example in examples
@@ -165,15 +168,15 @@ def _trainers(model: Path, file: Path) -> float:
             logging_strategy="no",
             disable_tqdm=True,
             max_steps=STEPS,
-            per_device_train_batch_size=BATCH_RECORDS,
+            per_device_train_batch_size=BATCH_SIZE,
             learning_rate=SPEC.training.learning_rate,
             use_cpu=True,
         ),
     )
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     trainer.train()
     # It draws no batch ahead.
-    return sum(learnt[:STEPS]) / (time.perf_counter() - began_s)
+    return sum(target_tokens[:STEPS]) / (time.perf_counter() - start_s)
 
 
 def _memory(model: Path, file: Path) -> tuple[float, float]:
@@ -194,28 +197,28 @@ def _memory(model: Path, file: Path) -> tuple[float, float]:
 
 def _memory_with(model: Path, file: Path) -> tuple[float, float]:
     encoder, parent, examples = _task(model, file)
-    before = _written_bytes()
-    learner = _learner(model, SAVING_SPEC, encoder)
+    before = _anonymous_bytes()
+    learner = _learner(model, LOW_MEMORY_SPEC, encoder)
     between_steps: list[int] = []
-    is_over = threading.Event()
-    most = [before]
+    stopped = threading.Event()
+    peak = [before]
 
     def watch() -> None:
-        while not is_over.wait(0.02):
-            most[0] = max(most[0], _written_bytes())
+        while not stopped.wait(0.02):
+            peak[0] = max(peak[0], _anonymous_bytes())
 
     watcher = threading.Thread(target=watch)
     watcher.start()
-    learner.train(parent, examples, "1", 1, lambda *_: between_steps.append(_written_bytes()))
-    is_over.set()
+    learner.train(parent, examples, "1", 1, lambda *_: between_steps.append(_anonymous_bytes()))
+    stopped.set()
     watcher.join()
     # The adapter's values, their gradients, and the two moments of AdamW.
     needed = 4 * sum(tensor.nbytes for tensor in parent.values())
     model_bytes = sum(weights.stat().st_size for weights in model.glob("*.safetensors"))
-    return (max(between_steps) - before - needed) / model_bytes, (most[0] - before - needed) / model_bytes
+    return (max(between_steps) - before - needed) / model_bytes, (peak[0] - before - needed) / model_bytes
 
 
-def _written_bytes() -> int:
+def _anonymous_bytes() -> int:
     """Memory of this process that is no file's, without what it has freed."""
     ctypes.CDLL(None).malloc_trim(0)
     found = re.search(r"RssAnon:\s+(\d+) kB", Path("/proc/self/status").read_text())

@@ -31,7 +31,7 @@ class Launcher(SiteJobLauncher):
         )
 
 
-def _answer(site: SiteFile, task: Mapping[str, Any], wire: FileTransport) -> Meta:
+def _handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
     """The parent's shapes with numbers of the site's own."""
     assignment = decode_assignment(task)
     manifest = TaskSpec.parse(assignment.spec.encode()).manifest
@@ -39,14 +39,14 @@ def _answer(site: SiteFile, task: Mapping[str, Any], wire: FileTransport) -> Met
     adapter = {
         name: random.standard_normal(tensor.shape, dtype=np.float32)
         for name, tensor in fetch_adapter(
-            wire, manifest, assignment.adapters[PARENT], site.progress_file.parent
+            transport, manifest, assignment.adapters[PARENT], site.progress_file.parent
         ).items()
     }
-    offered = publish_adapter(wire, manifest, adapter, site.progress_file.parent)
-    return encode_reply(Reply(adapter=offered, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
+    reference = publish_adapter(transport, manifest, adapter, site.progress_file.parent)
+    return encode_reply(Reply(adapter=reference, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
 
 
 if __name__ == "__main__":
-    trainer.handle_assignment = _answer
+    trainer.handle_assignment = _handle_assignment
     job_process._preload_learner = lambda site: None
     sys.exit(job_process.main())

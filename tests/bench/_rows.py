@@ -33,5 +33,5 @@ class Row:
         if self.target is None:
             return f"{self.name:30} {self.value:10.3f} {self.unit:5} {'no target':21} {self.how}"
         verdict = "met" if self.met else "MISSED"
-        figure = f"{self.value:10.3f} {self.unit:5} target {self.target:<7.4g}"
-        return f"{self.name:30} {figure} {verdict:6} {self.how}"
+        measurement = f"{self.value:10.3f} {self.unit:5} target {self.target:<7.4g}"
+        return f"{self.name:30} {measurement} {verdict:6} {self.how}"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
-_PIECE_BYTES = 1 << 22
+_CHUNK_BYTES = 1 << 22
 
 
 def main() -> None:
@@ -20,18 +20,21 @@ def main() -> None:
     for name in ("--network", "--parent", "--out"):
         parser.add_argument(name, type=Path)
     parser.add_argument("--candidate", action="append", default=[])
-    given, _ = parser.parse_known_args()
-    given.out.mkdir(parents=True, exist_ok=True)
-    if given.job == "train":
-        step = np.float32(tomllib.loads(given.network.read_text())["network"]["step"])
-        with given.parent.open("rb") as parent, (given.out / "adapter.safetensors").open("wb") as trained:
+    arguments, _ = parser.parse_known_args()
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    if arguments.job == "train":
+        step = np.float32(tomllib.loads(arguments.network.read_text())["network"]["step"])
+        with (
+            arguments.parent.open("rb") as parent,
+            (arguments.out / "adapter.safetensors").open("wb") as trained,
+        ):
             trained.write(length := parent.read(8))
             trained.write(parent.read(int.from_bytes(length, "little")))
-            while piece := parent.read(_PIECE_BYTES):
-                trained.write((np.frombuffer(piece, np.float32) + step).data)
-    files = {"parent": given.parent} | dict(each.split("=", 1) for each in given.candidate)
+            while chunk := parent.read(_CHUNK_BYTES):
+                trained.write((np.frombuffer(chunk, np.float32) + step).data)
+    files = {"parent": arguments.parent} | dict(each.split("=", 1) for each in arguments.candidate)
     losses_nats = {name: abs(1 - float(np.memmap(path, np.float32, "r")[-1])) for name, path in files.items()}
-    (given.out / "report.json").write_text(json.dumps({"losses_nats": losses_nats}))
+    (arguments.out / "report.json").write_text(json.dumps({"losses_nats": losses_nats}))
 
 
 if __name__ == "__main__":

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
-class Least:
+class BestTime:
     """The least wall time of some repetitions, and the least processor time of the whole process."""
 
     wall_s: float
@@ -17,7 +17,7 @@ class Least:
         return f"{self.wall_s:.3f} s (processor {self.processor_s:.3f} s)"
 
 
-def min_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> dict[str, Least]:
+def min_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> dict[str, BestTime]:
     """The least times of each work over interleaved repetitions, after one that is not counted.
 
     Wall time is what targets are about; on a machine with other work on it, processor time tells whether
@@ -33,4 +33,4 @@ def min_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> di
             if repetition:
                 wall_s[name].append(time.perf_counter() - wall)
                 processor_s[name].append(time.process_time() - processor)
-    return {name: Least(min(wall_s[name]), min(processor_s[name])) for name in works}
+    return {name: BestTime(min(wall_s[name]), min(processor_s[name])) for name in works}

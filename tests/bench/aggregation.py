@@ -19,7 +19,7 @@ from contracts.aggregation import spec as rules
 from contracts.aggregation.spec import AggregationRule
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
-from tests.bench._timing import Least, min_times
+from tests.bench._timing import BestTime, min_times
 
 FAST_REPETITIONS = 15
 SLOW_REPETITIONS = 2
@@ -47,33 +47,33 @@ def run() -> list[Row]:
     contributions = [Contribution(f"0x{n + 1:040x}", f"digest {n}", adapter(n)) for n in range(ADAPTERS)]
     arrays = [{name: Array(tensor) for name, tensor in each.tensors.items()} for each in contributions]
     copies = [{name: tensor.copy() for name, tensor in each.tensors.items()} for each in contributions]
-    mean, _, median, trimmed, _, krum, _, _ = (ours(rule, contributions) for rule in ALL_RULES)
+    mean, _, median, trimmed, _, krum, _, _ = (bind_rule(rule, contributions) for rule in ALL_RULES)
     fast = min_times(
         {
             "mean": mean,
             "copy": lambda: [tensor.copy() for each in contributions for tensor in each.tensors.values()],
             "overwrite": lambda: overwrite(contributions, copies),
-            "FedAvg": lambda: theirs(FedAvg(), arrays),
+            "FedAvg": lambda: run_flwr(FedAvg(), arrays),
         },
         FAST_REPETITIONS,
     )
     slow = min_times(
         {
             "median": median,
-            "FedMedian": lambda: theirs(FedMedian(), arrays),
+            "FedMedian": lambda: run_flwr(FedMedian(), arrays),
             "trimmed": trimmed,
-            "FedTrimmedAvg": lambda: theirs(FedTrimmedAvg(beta=CUT_FRACTION), arrays),
+            "FedTrimmedAvg": lambda: run_flwr(FedTrimmedAvg(beta=CUT_FRACTION), arrays),
             "krum": krum,
-            "Krum": lambda: theirs(Krum(num_malicious_nodes=BYZANTINE), arrays),
+            "Krum": lambda: run_flwr(Krum(num_malicious_nodes=BYZANTINE), arrays),
         },
         SLOW_REPETITIONS,
     )
     times = fast | slow
     strict = times["mean"].wall_s / times["overwrite"].wall_s
-    over_there = f"; over copying into arrays that are there already, {strict:.2f}"
+    overwrite_note = f"; over copying into arrays that are there already, {strict:.2f}"
     return [
         ratio("aggregation.mean.vs_flwr", times, "mean", "FedAvg", 1.0, FAST_REPETITIONS),
-        ratio("aggregation.mean.vs_copy", times, "mean", "copy", 3.0, FAST_REPETITIONS, over_there),
+        ratio("aggregation.mean.vs_copy", times, "mean", "copy", 3.0, FAST_REPETITIONS, overwrite_note),
         ratio("aggregation.median.vs_flwr", times, "median", "FedMedian", 1 / 8, SLOW_REPETITIONS),
         ratio("aggregation.trimmed.vs_flwr", times, "trimmed", "FedTrimmedAvg", 1 / 8, SLOW_REPETITIONS),
         ratio("aggregation.krum.vs_flwr", times, "krum", "Krum", 1 / 3, SLOW_REPETITIONS),
@@ -88,12 +88,12 @@ def overwrite(contributions: list[Contribution], copies: list[dict[str, FloatArr
             np.copyto(target[name], tensor)
 
 
-def ours(rule: AggregationRule, contributions: list[Contribution]) -> Callable[[], object]:
+def bind_rule(rule: AggregationRule, contributions: list[Contribution]) -> Callable[[], object]:
     """The rule on the contributions, to be called."""
     return lambda: aggregate(rule, contributions, parent=contributions[0].tensors)
 
 
-def theirs(strategy: FedAvg, arrays: list[dict[str, Array]]) -> object:
+def run_flwr(strategy: FedAvg, arrays: list[dict[str, Array]]) -> object:
     """flwr's strategy on fresh replies; some strategies empty the records they are given."""
     replies = [
         Message(
@@ -122,15 +122,15 @@ def theirs(strategy: FedAvg, arrays: list[dict[str, Array]]) -> object:
 
 def ratio(
     name: str,
-    times: dict[str, Least],
+    times: dict[str, BestTime],
     our: str,
     their: str,
     target: float,
     repetitions: int,
-    more: str = "",
+    note: str = "",
 ) -> Row:
     """Our time over theirs."""
-    how = f"{our} {times[our]}, {their} {times[their]}; wall times, least of {repetitions} interleaved{more}"
+    how = f"{our} {times[our]}, {their} {times[their]}; wall times, least of {repetitions} interleaved{note}"
     return Row.at_most(name, times[our].wall_s / times[their].wall_s, "ratio", target, how)
 
 

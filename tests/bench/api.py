@@ -12,8 +12,8 @@ from pathlib import Path
 
 from deploy.demo.ports import free_ports
 from tests.bench import _empty_app
-from tests.bench._http_load import Load, ask_for_a_while
-from tests.bench._hub import process, served_hub, wait_until_it_answers
+from tests.bench._http_load import LoadResult, generate_load
+from tests.bench._hub import process, served_hub, wait_until_ready
 from tests.bench._rows import Row
 from tests.support.orchestrator_double_rig import Rig
 
@@ -40,21 +40,21 @@ def _measure(folder: Path) -> list[Row]:
     port = free_ports(1)[0]
     empty = [sys.executable, _empty_app.__file__, str(port)]
     with served_hub(folder, COLLEGIUM_RATE_LIMIT=NO_LIMIT) as hub, process(empty, folder) as running:
-        wait_until_it_answers(f"http://127.0.0.1:{port}/empty", running)
-        ours, theirs = list[Load](), list[Load]()
+        wait_until_ready(f"http://127.0.0.1:{port}/empty", running)
+        ours, theirs = list[LoadResult](), list[LoadResult]()
         for _ in range(SLICES + 1):
-            theirs.append(ask_for_a_while(port, "/empty", {}, CLIENTS, SLICE_S))
-            ours.append(ask_for_a_while(hub.port, ROUND, hub.headers, CLIENTS, SLICE_S))
+            theirs.append(generate_load(port, "/empty", {}, CLIENTS, SLICE_S))
+            ours.append(generate_load(hub.port, ROUND, hub.headers, CLIENTS, SLICE_S))
     # The first slice of each warms up.
     best = max(ours[1:], key=lambda load: load.per_s)
-    yardstick = max(theirs[1:], key=lambda load: load.per_s)
+    baseline = max(theirs[1:], key=lambda load: load.per_s)
     how = (
-        f"{best.per_s:.0f} rounds a second, {yardstick.per_s:.0f} empty answers a second; "
+        f"{best.per_s:.0f} rounds a second, {baseline.per_s:.0f} empty answers a second; "
         f"{CLIENTS} clients, fastest of {SLICES} slices of {SLICE_S:.0f} s"
     )
     spread = best.p99_s / best.median_s
     latency = f"p99 {1000 * best.p99_s:.1f} ms, median {1000 * best.median_s:.1f} ms in the same slice"
     return [
-        Row.without_target("api.read.vs_empty", best.per_s / yardstick.per_s, "ratio", how),
+        Row.without_target("api.read.vs_empty", best.per_s / baseline.per_s, "ratio", how),
         Row.at_most("api.read.p99_over_median", spread, "ratio", MAX_SPREAD, latency),
     ]

@@ -19,7 +19,7 @@ from tests.bench._hub import ServedHub, peak_resident_bytes, resident_bytes, ser
 from tests.bench._rows import Row
 
 SIZE_BYTES = 4 * 10**9
-PIECE_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 MEGABYTE = 1_000_000
 TIMEOUT_S = 600.0
 MAX_GROWTH_MB = 64.0
@@ -36,8 +36,8 @@ def measure(size_bytes: int) -> list[Row]:
     # Not in a memory file system, where such a file may not fit.
     with tempfile.TemporaryDirectory(prefix="collegium-bench-", dir="/var/tmp") as name:
         folder = Path(name)
-        digest = _make(folder / "file", size_bytes)
-        by_hand_s = _by_hand(folder)
+        digest = _write_random_file(folder / "file", size_bytes)
+        baseline_s = _copy_and_hash(folder)
         with served_hub(folder, COLLEGIUM_ARTIFACT_LIMIT_BYTES=str(2 * size_bytes)) as hub:
             before_bytes = resident_bytes(hub.pid)
             up_s = _upload(hub, folder / "file", digest)
@@ -46,64 +46,64 @@ def measure(size_bytes: int) -> list[Row]:
     mb = size_bytes / MEGABYTE
     how = (
         f"{mb:.0f} MB up in {up_s:.1f} s, down in {down_s:.1f} s; "
-        f"cp and sha256sum in {by_hand_s:.1f} s; {mb / max(up_s, down_s):.0f} MB/s the slower way"
+        f"cp and sha256sum in {baseline_s:.1f} s; {mb / max(up_s, down_s):.0f} MB/s the slower way"
     )
-    ratio = by_hand_s / max(up_s, down_s)
+    ratio = baseline_s / max(up_s, down_s)
     return [
         Row.at_most("artifacts.growth_mb", growth_mb, "MB", MAX_GROWTH_MB, "peak resident above idle"),
         Row.at_least("artifacts.vs_cp_and_hash", ratio, "ratio", MIN_RATIO, how),
     ]
 
 
-def _make(path: Path, size_bytes: int) -> str:
+def _write_random_file(path: Path, size_bytes: int) -> str:
     """A file of pseudo-random pieces; its digest."""
     sha256, left = hashlib.sha256(), size_bytes
-    piece = hashlib.shake_256(b"piece").digest(PIECE_BYTES)
+    chunk = hashlib.shake_256(b"piece").digest(CHUNK_BYTES)
     with path.open("wb") as file:
         number = 0
         while left > 0:
             number += 1
-            data = (number.to_bytes(8, "big") + piece[8:])[:left]
+            data = (number.to_bytes(8, "big") + chunk[8:])[:left]
             sha256.update(data)
             file.write(data)
             left -= len(data)
     return "0x" + sha256.hexdigest()
 
 
-def _by_hand(folder: Path) -> float:
-    began_s = time.perf_counter()
+def _copy_and_hash(folder: Path) -> float:
+    start_s = time.perf_counter()
     subprocess.run(["cp", folder / "file", folder / "copy"], check=True)
     subprocess.run(["sha256sum", folder / "copy"], check=True, capture_output=True)
-    taken_s = time.perf_counter() - began_s
+    elapsed_s = time.perf_counter() - start_s
     (folder / "copy").unlink()
-    return taken_s
+    return elapsed_s
 
 
 def _upload(hub: ServedHub, path: Path, digest: str) -> float:
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         with path.open("rb") as file:
-            while piece := file.read(PIECE_BYTES):
-                yield piece
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
 
     headers = hub.headers | {"Content-Length": str(path.stat().st_size)}
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     url = f"{hub.url}/v1/artifacts/{digest}"
-    answer = httpx.put(url, content=pieces(), headers=headers, timeout=TIMEOUT_S)
-    taken_s = time.perf_counter() - began_s
-    if answer.status_code != 201:
-        raise RuntimeError(answer.text)
-    return taken_s
+    response = httpx.put(url, content=chunks(), headers=headers, timeout=TIMEOUT_S)
+    elapsed_s = time.perf_counter() - start_s
+    if response.status_code != 201:
+        raise RuntimeError(response.text)
+    return elapsed_s
 
 
 def _download(hub: ServedHub, digest: str) -> float:
     """Read it all, and check that the bytes are the file's: whoever downloads has to."""
     sha256 = hashlib.sha256()
     url = f"{hub.url}/v1/artifacts/{digest}"
-    began_s = time.perf_counter()
-    with httpx.stream("GET", url, headers=hub.headers, timeout=TIMEOUT_S) as answer:
-        for piece in answer.iter_raw(PIECE_BYTES):
-            sha256.update(piece)
-    taken_s = time.perf_counter() - began_s
+    start_s = time.perf_counter()
+    with httpx.stream("GET", url, headers=hub.headers, timeout=TIMEOUT_S) as response:
+        for chunk in response.iter_raw(CHUNK_BYTES):
+            sha256.update(chunk)
+    elapsed_s = time.perf_counter() - start_s
     if "0x" + sha256.hexdigest() != digest:
         raise RuntimeError("what came down is not what went up")
-    return taken_s
+    return elapsed_s

@@ -42,7 +42,7 @@ from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
-from tests.bench._hub import process, wait_until_it_answers
+from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
@@ -67,7 +67,7 @@ KINDS = {
     events.Attested: "attestations",
 }
 
-Said = tuple[str, int, int, str]
+MessageKey = tuple[str, int, int, str]
 """Kind, task, round, node."""
 
 
@@ -79,15 +79,15 @@ class Times:
     _lock: Lock = field(default_factory=Lock)
 
     @contextmanager
-    def counted(self, name: str) -> Iterator[None]:
+    def timed(self, name: str) -> Iterator[None]:
         """Count the block's time under a name."""
-        began_s = time.perf_counter()
+        start_s = time.perf_counter()
         yield
         with self._lock:
-            self.seconds[name] += time.perf_counter() - began_s
+            self.seconds[name] += time.perf_counter() - start_s
 
     def __str__(self) -> str:
-        return ", ".join(f"{name} {taken_s:.0f} s" for name, taken_s in self.seconds.items())
+        return ", ".join(f"{name} {elapsed_s:.0f} s" for name, elapsed_s in self.seconds.items())
 
 
 @dataclass
@@ -104,18 +104,18 @@ class Consortium:
     pids: dict[str, int]
     """Of ``serve`` and ``worker``."""
     times: Times = field(default_factory=Times)
-    said: list[Said] = field(default_factory=list)
+    sent: list[MessageKey] = field(default_factory=list)
 
     def get(self, path: str) -> Any:
         """A resource, or None while there is none."""
-        answer = self.session.get(path)
-        if answer.status_code == 404:
+        response = self.session.get(path)
+        if response.status_code == 404:
             return None
-        return _accepted(answer)
+        return _parse_response(response)
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
         """The answer to a post."""
-        return _accepted(self.session.post(path, json=body))
+        return _parse_response(self.session.post(path, json=body))
 
     def sign(self, drafted: dict[str, Any]) -> None:
         """Two members of the council sign a drafted order."""
@@ -129,29 +129,29 @@ class Consortium:
     def put(self, data: bytes) -> str:
         """Store an artifact; its digest."""
         digest = sha256_digest(data)
-        _accepted(self.session.put(f"/v1/artifacts/{digest}", content=data))
+        _parse_response(self.session.put(f"/v1/artifacts/{digest}", content=data))
         return digest
 
-    def until(self, look: Callable[[], Any]) -> Any:
+    def until(self, poll: Callable[[], Any]) -> Any:
         """What ``look`` finds, before a deadline."""
-        give_up_s = time.monotonic() + DEADLINE_S
-        while not (found := look()):
-            if time.monotonic() >= give_up_s:
+        deadline_s = time.monotonic() + DEADLINE_S
+        while not (found := poll()):
+            if time.monotonic() >= deadline_s:
                 raise RuntimeError("the benchmark's round does not move")
             time.sleep(POLL_S)
         return found
 
-    def round_in(self, task: int, number: int, *phases: str) -> Any:
+    def wait_for_phase(self, task: int, number: int, *phases: str) -> Any:
         """A round of a task once it is in one of the phases."""
 
-        def look() -> Any:
+        def poll() -> Any:
             state = self.get(f"/v1/tasks/{task}/rounds/{number}")
             return state if state is not None and state["phase"] in phases else None
 
-        with self.times.counted(f"until {phases[0]}"):
-            return self.until(look)
+        with self.times.timed(f"until {phases[0]}"):
+            return self.until(poll)
 
-    def say(
+    def post_messages(
         self,
         kind: str,
         state: dict[str, Any],
@@ -164,9 +164,9 @@ class Consortium:
         def one(node: str) -> None:
             self.post(f"/v1/tasks/{task}/rounds/{number}/{kind}", message(self.networks[node]))
 
-        with self.times.counted(f"posting {kind}"):
+        with self.times.timed(f"posting {kind}"):
             list(self.clients.map(one, nodes))
-        self.said += [(kind, task, number, node) for node in nodes]
+        self.sent += [(kind, task, number, node) for node in nodes]
 
 
 def run() -> list[Row]:
@@ -176,10 +176,10 @@ def run() -> list[Row]:
 
 def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     """The rows for so many nodes, tasks at a time, and rounds of all tasks together."""
-    with ExitStack() as open_things:
-        folder = Path(open_things.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         numbers = range(1, tasks + 1)
-        consortium = set_up(open_things, folder, nodes)
+        consortium = set_up(stack, folder, nodes)
         for task in numbers:
             spec, voters = task_spec(f"task-{task}"), min(VOTERS, nodes)
             for data in (INITIAL_ADAPTER, REPORT):
@@ -187,28 +187,28 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
             submit_task(
                 consortium, task, spec, rounds=rounds // tasks, proposers=min(PROPOSERS, nodes), voters=voters
             )
-        drivers = open_things.enter_context(ThreadPoolExecutor(tasks))
-        began_s = time.perf_counter()
+        drivers = stack.enter_context(ThreadPoolExecutor(tasks))
+        start_s = time.perf_counter()
         list(drivers.map(lambda task: _play_all(consortium, task, rounds // tasks), numbers))
-        taken_s = time.perf_counter() - began_s
-        lost, doubled, transactions = _compared(consortium)
-    rate = len(consortium.said) / taken_s
+        elapsed_s = time.perf_counter() - start_s
+        lost, doubled, transactions = _compare_with_chain(consortium)
+    rate = len(consortium.sent) / elapsed_s
     how = (
-        f"{len(consortium.said)} messages of {nodes} nodes in {rounds} rounds of {tasks} tasks "
-        f"in {taken_s:.0f} s, "
+        f"{len(consortium.sent)} messages of {nodes} nodes in {rounds} rounds of {tasks} tasks "
+        f"in {elapsed_s:.0f} s, "
         f"{transactions} transactions; of all tasks: {consortium.times}"
     )
-    found = f"{lost} lost, {doubled} doubled of {len(consortium.said)}, counted in the chain's events"
+    found = f"{lost} lost, {doubled} doubled of {len(consortium.sent)}, counted in the chain's events"
     return [
         Row.at_least("chain.actions_per_s", rate, "1/s", MIN_PER_S, how),
         Row.at_most("chain.lost_or_doubled", lost + doubled, "", 0, found),
     ]
 
 
-def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) -> Consortium:
+def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Consortium:
     """Everything up to admitted nodes; not measured."""
     arguments = ("--mixed-mining", "--block-time", str(BLOCK_S))
-    anvil = open_things.enter_context(running_anvil(folder / "anvil.log", *arguments))
+    anvil = stack.enter_context(running_anvil(folder / "anvil.log", *arguments))
     key = _write_key(folder / "relayer", anvil)
     deployment = deploy(anvil.rpc_url, key, MEMBERS, THRESHOLD, helper=Account.from_key(key).address)
     (folder / "deployment.json").write_bytes(deployment.to_json())
@@ -229,13 +229,13 @@ def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) ->
         "COLLEGIUM_PORT": str(port),
         **settings,
     }
-    server = open_things.enter_context(process([COLLEGIUM, "serve"], folder, environment))
-    worker = open_things.enter_context(process([COLLEGIUM, "worker"], folder, environment))
-    wait_until_it_answers(f"http://127.0.0.1:{port}/readyz", server)
+    server = stack.enter_context(process([COLLEGIUM, "serve"], folder, environment))
+    worker = stack.enter_context(process([COLLEGIUM, "worker"], folder, environment))
+    wait_until_ready(f"http://127.0.0.1:{port}/readyz", server)
     headers = {"Authorization": f"Bearer {token}"}
-    kept = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)
-    session = httpx.Client(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=120, limits=kept)
-    open_things.enter_context(session)
+    limits = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)
+    session = httpx.Client(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=120, limits=limits)
+    stack.enter_context(session)
     # So far apart that no two propose the same, in whatever round.
     networks = [Network(f"network {number}", 1000.0 * number) for number in range(1, nodes + 1)]
     consortium = Consortium(
@@ -243,16 +243,16 @@ def set_up(open_things: ExitStack, folder: Path, nodes: int, **settings: str) ->
         deployment=deployment,
         session=session,
         networks={network.address: network for network in networks},
-        clients=open_things.enter_context(ThreadPoolExecutor(CLIENTS)),
-        uploads=open_things.enter_context(ThreadPoolExecutor(UPLOADS)),
+        clients=stack.enter_context(ThreadPoolExecutor(CLIENTS)),
+        uploads=stack.enter_context(ThreadPoolExecutor(UPLOADS)),
         database_url=database_url,
         pids={"serve": server.pid, "worker": worker.pid},
     )
-    _gather(consortium, networks)
+    _admit_nodes(consortium, networks)
     return consortium
 
 
-def _gather(consortium: Consortium, networks: Sequence[Network]) -> None:
+def _admit_nodes(consortium: Consortium, networks: Sequence[Network]) -> None:
     for group, network in enumerate(networks, start=1):
         body = {"node": network.address, "signer": network.address, "group": group, "name": network.name}
         consortium.sign(consortium.post("/v1/nodes", body))
@@ -296,47 +296,49 @@ def _play_all(consortium: Consortium, task: int, rounds: int) -> None:
 def _play(consortium: Consortium, task: int, number: int) -> None:
     """A round in which every drawn node does what it should."""
     domain = consortium.deployment.rounds_domain
-    state = consortium.round_in(task, number, "training")
-    with consortium.times.counted("uploading adapters"):
+    state = consortium.wait_for_phase(task, number, "training")
+    with consortium.times.timed("uploading adapters"):
         adapters = [consortium.networks[node].adapter(number) for node in state["proposers"]]
         list(consortium.uploads.map(consortium.put, adapters))
     training = state
-    consortium.say(
+    consortium.post_messages(
         "proposals", training, state["proposers"], lambda network: network.proposal(domain, training)
     )
-    committing = consortium.round_in(task, number, "committing")
-    consortium.say(
+    committing = consortium.wait_for_phase(task, number, "committing")
+    consortium.post_messages(
         "commits", committing, committing["voters"], lambda network: network.commit(domain, committing)
     )
-    revealing = consortium.round_in(task, number, "revealing")
-    consortium.say("reveals", revealing, revealing["voters"], lambda network: network.reveal(revealing))
-    attesting = consortium.round_in(task, number, "attesting")
+    revealing = consortium.wait_for_phase(task, number, "revealing")
+    consortium.post_messages(
+        "reveals", revealing, revealing["voters"], lambda network: network.reveal(revealing)
+    )
+    attesting = consortium.wait_for_phase(task, number, "attesting")
     digest = consortium.put(adapter(-float(number)))
-    consortium.say(
+    consortium.post_messages(
         "attestations",
         attesting,
         attesting["voters"],
         lambda network: network.attestation(domain, attesting, digest),
     )
-    closed = consortium.round_in(task, number, "final", "rejected", "aborted")
+    closed = consortium.wait_for_phase(task, number, "final", "rejected", "aborted")
     if closed["phase"] != "final":
         raise RuntimeError(f"round {number} of task {task} of the benchmark is {closed['phase']}")
 
 
-def _compared(consortium: Consortium) -> tuple[int, int, int]:
+def _compare_with_chain(consortium: Consortium) -> tuple[int, int, int]:
     """Messages that the chain lacks, that it has more than once; and how many transactions there were."""
     reader = open_reader(consortium.anvil.rpc_url, consortium.deployment)
-    held: Counter[Said] = Counter()
+    on_chain: Counter[MessageKey] = Counter()
     transactions = set()
     for indexed in reader.events(consortium.deployment.block, reader.head().number):
         transactions.add(indexed.transaction_hash)
         kind = KINDS.get(type(indexed.event))
         if kind is not None:
             event: Any = indexed.event
-            held[kind, event.task, event.round, event.node] += 1
-    asked = Counter(consortium.said)
-    lost = sum((asked - held).values())
-    doubled = sum(count - 1 for count in held.values()) + len(set(held) - set(asked))
+            on_chain[kind, event.task, event.round, event.node] += 1
+    expected = Counter(consortium.sent)
+    lost = sum((expected - on_chain).values())
+    doubled = sum(count - 1 for count in on_chain.values()) + len(set(on_chain) - set(expected))
     return lost, doubled, len(transactions)
 
 
@@ -348,7 +350,7 @@ def _write_key(path: Path, chain: Anvil) -> str:
     return key
 
 
-def _accepted(answer: httpx.Response) -> Any:
-    if not answer.is_success:
-        raise RuntimeError(f"{answer.request.method} {answer.request.url}: {answer.text}")
-    return json.loads(answer.content)
+def _parse_response(response: httpx.Response) -> Any:
+    if not response.is_success:
+        raise RuntimeError(f"{response.request.method} {response.request.url}: {response.text}")
+    return json.loads(response.content)

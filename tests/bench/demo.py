@@ -17,7 +17,7 @@ from deploy.demo import icd10
 from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.profile import DEMO, NETWORK_NAMES
-from tests.bench._consortium import Consortium, next_parent, processes
+from tests.bench._consortium import Consortium, next_parent, process_pool
 from tests.bench._rows import Row
 from tests.bench.training import MODEL_CACHE
 from tier_local.runners.commands import init_adapter
@@ -32,16 +32,18 @@ SEEDS = range(1, 6)
 def run() -> list[Row]:
     """``demo.accuracy``."""
     model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
-    with tempfile.TemporaryDirectory() as name, processes() as pool, ThreadPoolExecutor(2) as seeds:
+    with tempfile.TemporaryDirectory() as name, process_pool() as pool, ThreadPoolExecutor(2) as seeds:
         folder = Path(name)
         # Not in the threads: while the library makes its list of codes, it gives others a part of it.
         for seed in SEEDS:
             icd10.build(seed, folder / str(seed), NETWORK_NAMES, len(HOSPITALS))
         spec = pool.submit(init_adapter, DEMO.draft, MODEL_CACHE, folder).result()
-        first = extract_adapter(spec, (folder / "adapter.safetensors").read_bytes())
-        found = list(seeds.map(partial(_accuracy, Consortium(model, spec, pool), first, folder), SEEDS))
-    how = "mean of seeds 1 to 5 after the last round: " + ", ".join(f"{each:.3f}" for each in found)
-    return [Row.at_least("demo.accuracy", fmean(found), "share", 0.60, how)]
+        initial_adapter = extract_adapter(spec, (folder / "adapter.safetensors").read_bytes())
+        accuracies = list(
+            seeds.map(partial(_accuracy, Consortium(model, spec, pool), initial_adapter, folder), SEEDS)
+        )
+    how = "mean of seeds 1 to 5 after the last round: " + ", ".join(f"{each:.3f}" for each in accuracies)
+    return [Row.at_least("demo.accuracy", fmean(accuracies), "share", 0.60, how)]
 
 
 def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) -> float:
@@ -64,5 +66,5 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
         ]
         parent = next_parent(trained, parent, spec.aggregation.space)
     return float(
-        consortium.measure({"last": parent}, examples("test.jsonl")).result()["last"].is_correct.mean()
+        consortium.evaluate({"last": parent}, examples("test.jsonl")).result()["last"].is_correct.mean()
     )

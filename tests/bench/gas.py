@@ -95,7 +95,9 @@ class Chain:
         names = [field["name"] for field in self.abis["Lens"]["roundOf"]["outputs"][0]["components"]]
         return dict(zip(names, self.read("Lens", "roundOf", TASK, 1), strict=True))
 
-    def say(self, contract: str, function: str, key: str, *fields: object, label: str = "") -> None:
+    def sign_and_relay(
+        self, contract: str, function: str, key: str, *fields: object, label: str = ""
+    ) -> None:
         """Sign the function's message with a key, and relay it."""
         struct = self.abis[contract][function]["inputs"][0]
         signed = Account.unsafe_sign_hash(self._digest(contract, struct, fields), key)
@@ -130,8 +132,8 @@ class Chain:
         return receipt
 
     def _receipt(self, transaction_hash: str) -> dict[str, Any]:
-        give_up = time.monotonic() + RECEIPT_TIMEOUT_S
-        while time.monotonic() < give_up:
+        deadline_s = time.monotonic() + RECEIPT_TIMEOUT_S
+        while time.monotonic() < deadline_s:
             receipt: dict[str, Any] | None = self.anvil.rpc("eth_getTransactionReceipt", transaction_hash)
             if receipt is not None:
                 return receipt
@@ -144,21 +146,21 @@ def run() -> list[Row]:
     how = "gasUsed of transactions on Anvil, 21,000 and calldata included"
     return [
         Row.at_most(f"gas.{name}", value, "gas", TARGETS[name], f"{how}: {what}")
-        for name, (value, what) in _figures().items()
+        for name, (value, what) in _gas_costs().items()
     ]
 
 
-def _figures() -> dict[str, tuple[int, str]]:
+def _gas_costs() -> dict[str, tuple[int, str]]:
     """Each figure, and what it is made of."""
     rounds = {"round8": _measure(has_money=False), "round8_money": _measure(has_money=True)}
-    figures = {
+    results = {
         name: (max(rounds["round8"][name]), "the dearest of its kind in the round")
         for name in ("proposal", "commit", "reveal4", "attestation")
     }
     for name, costs in rounds.items():
         parts = ", ".join(f"{label} {sum(spent)} in {len(spent)}" for label, spent in costs.items())
-        figures[name] = (sum(map(sum, costs.values())), parts)
-    return figures
+        results[name] = (sum(map(sum, costs.values())), parts)
+    return results
 
 
 def _measure(*, has_money: bool) -> Mapping[str, list[int]]:
@@ -201,7 +203,7 @@ def _admit(chain: Chain, gate: str) -> dict[str, str]:
     chain.send(COUNCIL, "Tasks", "createTask", terms)
     terms_digest = keccak(encode(get_abi_input_types(chain.abis["Tasks"]["createTask"]), [terms]))
     for node, key in keys.items():
-        chain.say("Tasks", "approve", key, node, TASK, terms_digest, bytes(32), 0, FOREVER_S)
+        chain.sign_and_relay("Tasks", "approve", key, node, TASK, terms_digest, bytes(32), 0, FOREVER_S)
     return keys
 
 
@@ -230,7 +232,7 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
         seal = keccak(
             encode(["address", "bytes32", "bytes32", "bytes32"], [node, INITIAL_ADAPTER_DIGEST, *digests])
         )
-        chain.say("Rounds", "propose", keys[node], node, TASK, 1, context, seal, label="proposal")
+        chain.sign_and_relay("Rounds", "propose", keys[node], node, TASK, 1, context, seal, label="proposal")
     _advance(chain, "to_opening")
     for node, digests in sealed.items():
         chain.send(RELAYER, "Rounds", "open", (node, TASK, 1, context, *digests), label="opening")
@@ -248,14 +250,16 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
                 [TASK, 1, context, node, scores_hash, salt],
             )
         )
-        chain.say("Rounds", "commit", keys[node], node, TASK, 1, context, commitment, label="commit")
+        chain.sign_and_relay(
+            "Rounds", "commit", keys[node], node, TASK, 1, context, commitment, label="commit"
+        )
     _advance(chain, "to_revealing")
     for reveal in reveals.values():
         chain.send(RELAYER, "Rounds", "reveal", reveal, label="reveal4")
     context = _advance(chain, "tally")
     for score, node in enumerate(voters):
         fields = (node, TASK, 1, context, keccak(b"aggregate"), 1000 * score)
-        chain.say("Rounds", "attest", keys[node], *fields, label="attestation")
+        chain.sign_and_relay("Rounds", "attest", keys[node], *fields, label="attestation")
     _advance(chain, "finalisation")
     if chain.round()["phase"] != Phase.FINAL:
         raise RuntimeError("the benchmark's round did not become final")
@@ -270,8 +274,8 @@ def _advance(chain: Chain, label: str) -> bytes:
 
 def write_snapshot() -> None:
     """Note the figures in contracts/evm/gas.json, which a Forge test holds the contracts to."""
-    figures = {name: value for name, (value, _) in _figures().items()}
-    SNAPSHOT.write_text(f"{json.dumps(figures, indent=2)}\n")
+    results = {name: value for name, (value, _) in _gas_costs().items()}
+    SNAPSHOT.write_text(f"{json.dumps(results, indent=2)}\n")
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from contracts.task.base_model import parse_source
 from deploy.demo import icd10
 from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench import _adapters
-from tests.bench._inner_watch import MemoryWatch, RoundWatch
+from tests.bench._inner_monitors import MemoryWatch, RoundWatch
 from tests.bench._rows import Row
 from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, start, write_records
@@ -39,8 +39,8 @@ MAX_OVER_DEADLINE_S = 5.0
 
 ROUNDS = 3
 MEMORY_SITES = 16
-FROZEN_OF = 4
-ANSWER_SECONDS = 30.0
+FAILURE_SITES = 4
+REPLY_TIMEOUT_S = 30.0
 MODEL_CACHE = Path("var/models")
 _NETWORKS = ("aurora", "boreas", "cygnus", "draco")
 _READY_S = 180.0
@@ -62,32 +62,34 @@ def run() -> list[Row]:
 def _overhead(folder: Path) -> list[Row]:
     """Rounds of the demo's task at two hospitals of one network, and the same steps in one process."""
     world = _demo_world(folder)
-    bare = [_bare(world) for _ in range(ROUNDS)]
+    baselines = [_run_baseline(world) for _ in range(ROUNDS)]
     with _running(world, ("hospital-1", "hospital-2")) as federation:
         # The first round leaves what later ones find: compiled files, the server's page cache.
         rounds = [_watched_round(federation, f"overhead-{number}") for number in range(ROUNDS + 1)][1:]
-    steps_s = min(sum(each.steps_s) for each in bare)
+    steps_s = min(sum(each.steps_s) for each in baselines)
     training = world.spec.training
-    model_s = min(each.model_s for each in bare)
-    least = min(rounds, key=lambda each: each.wall_s)
-    parts = ", ".join(f"{name} {seconds:.2f}" for name, seconds in least.parts_s.items())
-    said = ", ".join(f"{each.wall_s:.1f}" for each in rounds)
+    model_s = min(each.model_s for each in baselines)
+    fastest = min(rounds, key=lambda each: each.wall_s)
+    parts = ", ".join(f"{name} {seconds:.2f}" for name, seconds in fastest.parts_s.items())
+    summary = ", ".join(f"{each.wall_s:.1f}" for each in rounds)
     how = (
         f"least of {ROUNDS} rounds of the demo's task (SmolLM2-135M, {training.steps} steps of "
-        f"{training.batch_size} records) at two deployed sites of one thread each, {least.wall_s:.1f} s, "
+        f"{training.batch_size} records) at two deployed sites of one thread each, {fastest.wall_s:.1f} s, "
         f"less the lesser of both sites' steps in one process with two threads, {steps_s:.1f} s (least of "
         f"{ROUNDS}), and of the steps of that round's slowest "
-        f"site, {least.steps_s:.1f} s; all rounds {said} s; of the least, in s: {parts}"
+        f"site, {fastest.steps_s:.1f} s; all rounds {summary} s; of the least, in s: {parts}"
     )
     return [
-        Row.at_most("inner.overhead_s", least.wall_s - min(steps_s, least.steps_s), "s", MAX_OVERHEAD_S, how),
+        Row.at_most(
+            "inner.overhead_s", fastest.wall_s - min(steps_s, fastest.steps_s), "s", MAX_OVERHEAD_S, how
+        ),
         Row.at_most(
             "inner.model_load_s",
             model_s,
             "s",
             MAX_MODEL_LOAD_S,
             f"SmolLM2-135M from the cache, with tokenizer and adapter, ready to train, least of {ROUNDS} new "
-            f"processes; the imports before it {min(each.imports_s for each in bare):.1f} s",
+            f"processes; the imports before it {min(each.imports_s for each in baselines):.1f} s",
         ),
     ]
 
@@ -110,7 +112,7 @@ def _demo_world(folder: Path) -> LocalWorld:
 
 
 @dataclass(frozen=True)
-class _Bare:
+class _Baseline:
     """What one process without a federation needs."""
 
     imports_s: float
@@ -118,18 +120,18 @@ class _Bare:
     steps_s: list[float]
 
 
-def _bare(world: LocalWorld) -> _Bare:
+def _run_baseline(world: LocalWorld) -> _Baseline:
     files = [str(world.spec_file), str(world.initial_adapter_file), str(world.model_cache), "2"]
     folders = [str(world.hospital(number)) for number in (1, 2)]
     done = subprocess.run(
-        [sys.executable, "-m", "tests.bench._bare_steps", *files, *folders],
+        [sys.executable, "-m", "tests.bench._baseline_steps", *files, *folders],
         cwd=REPOSITORY,
         capture_output=True,
         text=True,
         check=False,
     )
     _require(done.returncode == 0, done.stderr)
-    return _Bare(**json.loads(done.stdout))
+    return _Baseline(**json.loads(done.stdout))
 
 
 @dataclass(frozen=True)
@@ -144,7 +146,7 @@ class _Round:
 
 def _watched_round(federation: Federation, purpose: str) -> _Round:
     with RoundWatch(federation) as watch:
-        command = _ask(federation, purpose, federation.network_file("network.json"))
+        command = _start_round(federation, purpose, federation.network_file("network.json"))
         _require(command.wait() == 0, command)
         watch.ended()
     steps = federation.world.spec.training.steps
@@ -158,25 +160,25 @@ def _watched_round(federation: Federation, purpose: str) -> _Round:
 def _frozen_site(folder: Path) -> list[Row]:
     """Rounds in which one of four sites is frozen at work, frozen before, killed; then all are back."""
     world = make_world(folder)
-    _deal_to_all(world, FROZEN_OF)
-    sites = tuple(f"hospital-{number}" for number in range(1, FROZEN_OF + 1))
+    _write_site_data(world, FAILURE_SITES)
+    sites = tuple(f"hospital-{number}" for number in range(1, FAILURE_SITES + 1))
     frozen, killed = sites[2], sites[3]
     over_s: dict[str, float] = {}
     with _running(world, sites) as federation:
         network = federation.network_file(
-            "patient.json", min_sites=FROZEN_OF - 1, reply_timeout_seconds=ANSWER_SECONDS
+            "patient.json", min_sites=FAILURE_SITES - 1, reply_timeout_seconds=REPLY_TIMEOUT_S
         )
 
         def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
             process_file = federation.site_file(site).process_file
             process_file.unlink(missing_ok=True)
-            began_s = time.monotonic()
-            command = _ask(federation, what.replace(" ", "-"), network)
+            start_s = time.monotonic()
+            command = _start_round(federation, what.replace(" ", "-"), network)
             if act is not None:
                 _wait_for(process_file.exists, f"{site} works")
                 act()
             _require(command.wait() == 0, command)
-            over_s[what] = time.monotonic() - began_s - ANSWER_SECONDS
+            over_s[what] = time.monotonic() - start_s - REPLY_TIMEOUT_S
             _require(_left_out(federation, what) == {site: "no reply"}, f"{site} is the one left out")
 
         measure("frozen at work", frozen, lambda: federation.freeze(frozen))
@@ -186,12 +188,12 @@ def _frozen_site(folder: Path) -> list[Row]:
         federation.processes.pop(killed).wait()
         federation.start(killed)
         _wait_for(lambda: federation.connection_count(killed) > 1, f"{killed} is back")
-        again = _ask(federation, "all-are-back", federation.network_file("all.json"))
+        again = _start_round(federation, "all-are-back", federation.network_file("all.json"))
         _require(again.wait() == 0, again)
-    said = ", ".join(f"{what} {seconds:+.1f} s" for what, seconds in over_s.items())
+    summary = ", ".join(f"{what} {seconds:+.1f} s" for what, seconds in over_s.items())
     how = (
-        f"one of {FROZEN_OF} deployed sites; {FROZEN_OF - 1} must answer within {ANSWER_SECONDS:.0f} s of "
-        f"the asking; end of the node's command less that time: {said}; its report names the site; once the "
+        f"one of {FAILURE_SITES} deployed sites; {FAILURE_SITES - 1} must answer within {REPLY_TIMEOUT_S:.0f} s of "
+        f"the asking; end of the node's command less that time: {summary}; its report names the site; once the "
         "site is back, a round has all"
     )
     return [
@@ -211,7 +213,7 @@ def _left_out(federation: Federation, what: str) -> dict[str, str]:
 def _server_memory(folder: Path) -> list[Row]:
     """The server's peak while it aggregates 16 large adapters, above that with tiny ones."""
     world = make_world(folder)
-    _deal_to_all(world, MEMORY_SITES)
+    _write_site_data(world, MEMORY_SITES)
     sites = tuple(f"hospital-{number}" for number in range(1, MEMORY_SITES + 1))
     with _running(world, sites, prepared=True) as federation:
         peaks: dict[str, MemoryWatch] = {}
@@ -220,7 +222,7 @@ def _server_memory(folder: Path) -> list[Row]:
         for name, adapter in (("first", tiny), ("tiny", tiny), ("large", _adapters.adapter(0))):
             _set_adapter(world, adapter)
             with MemoryWatch(federation) as peaks[name]:
-                command = _ask(federation, name, federation.network_file("network.json"))
+                command = _start_round(federation, name, federation.network_file("network.json"))
                 _require(command.wait() == 0, command)
     large, low = peaks["large"], peaks["tiny"]
     adapters = (large.peak_while_aggregating_bytes - low.peak_while_aggregating_bytes) / _ADAPTER_BYTES
@@ -273,7 +275,7 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
         federation.stop()
 
 
-def _deal_to_all(world: LocalWorld, sites: int) -> None:
+def _write_site_data(world: LocalWorld, sites: int) -> None:
     """Records for more hospitals than the two that there are."""
     draw = random.Random(6)
     for number in range(3, sites + 1):
@@ -281,7 +283,7 @@ def _deal_to_all(world: LocalWorld, sites: int) -> None:
         write_records(world.hospital(number) / "heldout.jsonl", 8, draw)
 
 
-def _ask(federation: Federation, purpose: str, network_file: Path) -> "subprocess.Popen[str]":
+def _start_round(federation: Federation, purpose: str, network_file: Path) -> "subprocess.Popen[str]":
     """Ask for a training round, as a node does."""
     arguments = federation.world.job("train", _out(federation, purpose), "--purpose", purpose)
     arguments[arguments.index("--network") + 1] = str(network_file)
@@ -292,16 +294,16 @@ def _out(federation: Federation, purpose: str) -> Path:
     return federation.world.folder / "out" / purpose
 
 
-def _wait_for(holds: Callable[[], object], what: str) -> None:
-    give_up_s = time.monotonic() + _READY_S
-    while not holds():
-        _require(time.monotonic() < give_up_s, f"not within {_READY_S:.0f} s: {what}")
+def _wait_for(condition: Callable[[], object], what: str) -> None:
+    deadline_s = time.monotonic() + _READY_S
+    while not condition():
+        _require(time.monotonic() < deadline_s, f"not within {_READY_S:.0f} s: {what}")
         time.sleep(0.02)
 
 
-def _require(holds: bool, what: "str | subprocess.Popen[str]") -> None:
+def _require(condition: bool, what: "str | subprocess.Popen[str]") -> None:
     """A benchmark whose case is broken measures nothing."""
-    if not holds:
+    if not condition:
         raise RuntimeError(
             what if isinstance(what, str) else (what.stderr and what.stderr.read()) or "it failed"
         )

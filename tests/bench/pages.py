@@ -68,23 +68,23 @@ def run() -> list[Row]:
     slowest = ", ".join(
         f"{name} {ms:.0f}" for name, ms in sorted(times_ms.items(), key=lambda pair: -pair[1])[:6]
     )
-    dearest = max(counts, key=counts.__getitem__)
+    busiest = max(counts, key=counts.__getitem__)
     return [
         Row.at_most(
             "pages.statements",
-            counts[dearest],
+            counts[busiest],
             "",
             MAX_STATEMENTS,
-            f"most of {len(counts)} pages: {dearest}",
+            f"most of {len(counts)} pages: {busiest}",
         ),
         Row.at_most("pages.server_ms", max(times_ms.values()), "ms", MAX_MS, f"the slowest: {slowest}"),
     ]
 
 
 def _time_ms(browser: TestClient, path: str) -> float:
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     browser.get(path)
-    return 1000 * (time.perf_counter() - began_s)
+    return 1000 * (time.perf_counter() - start_s)
 
 
 def _grow(scenario: Scenario, services: Services) -> None:
@@ -97,16 +97,16 @@ def _grow(scenario: Scenario, services: Services) -> None:
     with scenario.database.write() as unit:
         for place, node in enumerate(more):
             unit[NameRepository].set_name(node, f"Network {place}")
-        _more_rounds(unit[ProjectionRepository], nodes)
+        _add_rounds(unit[ProjectionRepository], nodes)
         rows, last = [], unit[AuditRepository].last()
         for number in range(AUDIT_ROWS):
-            said = {
+            fields = {
                 "principal": f"coordinator {number % 7}",
                 "role": "coordinator",
                 "correlation_id": f"{number:032}",
             }
             entry = AuditEntry(
-                time_unix_s=scenario.time_unix_s, operation="commit", outcome="done", task=TASK, **said
+                time_unix_s=scenario.time_unix_s, operation="commit", outcome="done", task=TASK, **fields
             )
             rows.append((last := AuditRow.after(last, entry)).model_dump())
         unit.execute(insert(AuditLogRow), rows)
@@ -114,7 +114,7 @@ def _grow(scenario: Scenario, services: Services) -> None:
         scenario.evaluate(number, min(number + 100, 239))
 
 
-def _more_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:
+def _add_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:
     """Like the first, among others each time; the last is followed by an open one."""
     first, opened, task = chain.round(TASK, 1), chain.round(TASK, 4), chain.task(TASK)
     assert first is not None and opened is not None and task is not None  # noqa: PT018

@@ -59,7 +59,7 @@ _MB = 1e6
 
 
 @dataclass
-class Line:
+class CountingProxy:
     """A port that leads to another, and counts."""
 
     url: str
@@ -69,18 +69,18 @@ class Line:
 
 def run() -> list[Row]:
     """The rows of ``scale``."""
-    with ExitStack() as open_things:
-        folder = Path(open_things.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         (folder / "flower").mkdir()
         home = str(folder / "flower" / "client-home")
-        hub = set_up(open_things, folder, VOTERS, COLLEGIUM_FLOWER_HOME=home)
+        hub = set_up(stack, folder, VOTERS, COLLEGIUM_FLOWER_HOME=home)
         api_port = hub.session.base_url.port or 0
-        of_coordinator = open_things.enter_context(_line(api_port))
-        rig = open_things.enter_context(
-            FlowerRig.running(folder / "flower", _coordinators_environment(hub, folder, of_coordinator))
+        coordinator_proxy = stack.enter_context(_counting_proxy(api_port))
+        rig = stack.enter_context(
+            FlowerRig.running(folder / "flower", _coordinator_environment(hub, folder, coordinator_proxy))
         )
-        to_api = {node: open_things.enter_context(_line(api_port)) for node in hub.networks}
-        to_link = {node: open_things.enter_context(_line(rig.port)) for node in hub.networks}
+        to_api = {node: stack.enter_context(_counting_proxy(api_port)) for node in hub.networks}
+        to_link = {node: stack.enter_context(_counting_proxy(rig.port)) for node in hub.networks}
         for node, network in hub.networks.items():
             config = _write_node(hub, folder, network)
             rig.start_node(node, config, hub_url=to_api[node].url, superlink_url=to_link[node].url)
@@ -90,11 +90,11 @@ def run() -> list[Row]:
         (superlink,) = psutil.Process(starter).children()
         idle = {name: resident_bytes(pid) for name, pid in (hub.pids | {"coordinator": starter}).items()}
         idle_link_bytes = resident_bytes(superlink.pid)
-        spec = _stored_task(hub, folder)
-        began_s = time.monotonic()
+        spec = _store_task(hub, folder)
+        start_s = time.monotonic()
         submit_task(hub, 1, spec, rounds=1, proposers=PROPOSERS, voters=VOTERS)
         coordinator_bytes, proposers = _watch(hub, rig)
-        taken_s = time.monotonic() - began_s
+        elapsed_s = time.monotonic() - start_s
         peaks = {name: peak_resident_bytes(pid) for name, pid in hub.pids.items()} | {
             "coordinator": coordinator_bytes
         }
@@ -104,8 +104,8 @@ def run() -> list[Row]:
     adapter_bytes = spec.manifest.file_bytes
     # A network needs the parent, and every proposal that is not its own.
     copies = [
-        max(line.in_bytes, line.out_bytes / (1 + PROPOSERS - (node in proposers))) / adapter_bytes
-        for node, line in to_api.items()
+        max(proxy.in_bytes, proxy.out_bytes / (1 + PROPOSERS - (node in proposers))) / adapter_bytes
+        for node, proxy in to_api.items()
     ]
     return [
         Row.at_most(
@@ -129,19 +129,22 @@ def run() -> list[Row]:
             1,
             f"copies in, and out of each adapter that it needs, of the network with the most, to two places; "
             f"an adapter has {adapter_bytes / _MB:.0f} MB; all networks {_traffic(*to_api.values())}; "
-            f"the coordinator, on the hub's machine, {_traffic(of_coordinator)}; the round took {taken_s:.0f} s",
+            f"the coordinator, on the hub's machine, {_traffic(coordinator_proxy)}; the round took {elapsed_s:.0f} s",
         ),
     ]
 
 
-def _traffic(*lines: Line) -> str:
-    in_mb, out_mb = sum(each.in_bytes for each in lines) / _MB, sum(each.out_bytes for each in lines) / _MB
+def _traffic(*proxies: CountingProxy) -> str:
+    in_mb, out_mb = (
+        sum(each.in_bytes for each in proxies) / _MB,
+        sum(each.out_bytes for each in proxies) / _MB,
+    )
     return f"{in_mb:,.1f} MB in, {out_mb:,.1f} MB out"
 
 
 def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
     """The coordinator's peak and the proposers, when the round is final with all that it could have."""
-    peak_bytes, give_up_s = 0, time.monotonic() + DEADLINE_S
+    peak_bytes, deadline_s = 0, time.monotonic() + DEADLINE_S
     while (state := hub.get("/v1/tasks/1/rounds/1")) is None or state["phase"] not in (
         "final",
         "rejected",
@@ -150,7 +153,7 @@ def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
         for pid in rig.coordinator_pids():
             with suppress(OSError, RuntimeError):
                 peak_bytes = max(peak_bytes, peak_resident_bytes(pid))
-        if time.monotonic() > give_up_s:
+        if time.monotonic() > deadline_s:
             raise RuntimeError(f"the round does not end:\n{rig.log_of(SUPERLINK)[-4000:]}")
         time.sleep(0.5)
     accepted = sum(proposal["standing"] == "accepted" for proposal in state["proposals"])
@@ -161,7 +164,7 @@ def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
     return peak_bytes, state["proposers"]
 
 
-def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
+def _store_task(hub: Consortium, folder: Path) -> TaskSpec:
     shapes = {
         f"layers.{block}.{module}.lora_{factor}.weight": shape
         for block in range(BLOCKS)
@@ -181,14 +184,14 @@ def _stored_task(hub: Consortium, folder: Path) -> TaskSpec:
     return task_spec(manifest, initial_adapter_digest=digest)
 
 
-def _coordinators_environment(hub: Consortium, folder: Path, line: Line) -> dict[str, str]:
+def _coordinator_environment(hub: Consortium, folder: Path, proxy: CountingProxy) -> dict[str, str]:
     database = connect_database(hub.database_url)
     (folder / "coordinator-token").write_text(
         TokenService(database, SystemClock()).issue("coordinator", "coordinator")
     )
     database.close()
     return {
-        "COLLEGIUM_URL": line.url,
+        "COLLEGIUM_URL": proxy.url,
         "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(folder / "coordinator-token"),
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
     }
@@ -213,15 +216,15 @@ def _write_node(hub: Consortium, folder: Path, network: Network) -> Path:
 
 
 @contextmanager
-def _line(to_port: int) -> Iterator[Line]:
+def _counting_proxy(to_port: int) -> Iterator[CountingProxy]:
     with socket.create_server(("127.0.0.1", 0)) as server:
-        line, counting = Line(f"http://127.0.0.1:{server.getsockname()[1]}"), threading.Lock()
+        proxy, counting = CountingProxy(f"http://127.0.0.1:{server.getsockname()[1]}"), threading.Lock()
 
-        def pass_on(source: socket.socket, target: socket.socket, counter: str) -> None:
+        def forward(source: socket.socket, target: socket.socket, counter: str) -> None:
             with suppress(OSError):
                 while data := source.recv(1 << 20):
                     with counting:
-                        setattr(line, counter, getattr(line, counter) + len(data))
+                        setattr(proxy, counter, getattr(proxy, counter) + len(data))
                     target.sendall(data)
             with suppress(OSError):
                 target.shutdown(socket.SHUT_RDWR)
@@ -233,7 +236,7 @@ def _line(to_port: int) -> Iterator[Line]:
                     far = socket.create_connection(("127.0.0.1", to_port))
                     for way in ((near, far, "in_bytes"), (far, near, "out_bytes")):
                         way[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                        threading.Thread(target=pass_on, args=way, daemon=True).start()
+                        threading.Thread(target=forward, args=way, daemon=True).start()
 
         threading.Thread(target=accept, daemon=True).start()
-        yield line
+        yield proxy

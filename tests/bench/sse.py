@@ -22,8 +22,8 @@ from tests.bench._rows import Row
 LISTENERS = 1_000
 RECONNECTIONS = 3
 EVENTS = 300
-EVENTS_A_SECOND = 15
-CONNECTING_AT_ONCE = 50
+EVENTS_PER_S = 15
+MAX_CONCURRENT_CONNECTS = 50
 TIMEOUT_S = 400.0
 # What a round of eight nodes announces.
 ROUND = (
@@ -43,9 +43,9 @@ ROUND = (
 class Listener:
     """A program that follows the stream from its beginning."""
 
-    cuts: list[int]
+    disconnect_after: list[int]
     """After how many events its connection breaks."""
-    got: list[int] = field(default_factory=list)
+    received: list[int] = field(default_factory=list)
     connections: int = 0
     ended_s: float = 0.0
 
@@ -59,7 +59,7 @@ def run() -> list[Row]:
         finally:
             database.close()
     wanted = list(range(1, EVENTS + 1))
-    wrong = sum(_wrong(listener.got, wanted) for listener in listeners)
+    wrong = sum(_count_errors(listener.received, wanted) for listener in listeners)
     connections = sum(listener.connections for listener in listeners)
     how = (
         f"{LISTENERS} listeners, {EVENTS} events each in {written_s:.0f} s, {connections} connections; "
@@ -69,20 +69,20 @@ def run() -> list[Row]:
 
 
 async def _follow(hub: ServedHub, database: SqlDatabase) -> tuple[list[Listener], float, float]:
-    chance = random.Random(1)
-    listeners = [Listener(sorted(chance.sample(range(1, EVENTS), RECONNECTIONS))) for _ in range(LISTENERS)]
-    gate = asyncio.Semaphore(CONNECTING_AT_ONCE)
+    rng = random.Random(1)
+    listeners = [Listener(sorted(rng.sample(range(1, EVENTS), RECONNECTIONS))) for _ in range(LISTENERS)]
+    semaphore = asyncio.Semaphore(MAX_CONCURRENT_CONNECTS)
     async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as tasks:
         for listener in listeners:
-            tasks.create_task(_listen(hub, listener, gate))
+            tasks.create_task(_listen(hub, listener, semaphore))
         while not all(listener.connections for listener in listeners):
             await asyncio.sleep(0.05)
-        began_s = time.monotonic()
+        start_s = time.monotonic()
         for number in range(EVENTS):
             await asyncio.to_thread(_write, database, ROUND[number % len(ROUND)], number)
-            await asyncio.sleep(max(0.0, began_s + (number + 1) / EVENTS_A_SECOND - time.monotonic()))
-        written_s = time.monotonic() - began_s
-    return listeners, written_s, max(listener.ended_s for listener in listeners) - began_s - written_s
+            await asyncio.sleep(max(0.0, start_s + (number + 1) / EVENTS_PER_S - time.monotonic()))
+        written_s = time.monotonic() - start_s
+    return listeners, written_s, max(listener.ended_s for listener in listeners) - start_s - written_s
 
 
 def _write(database: SqlDatabase, kind: str, number: int) -> None:
@@ -91,11 +91,11 @@ def _write(database: SqlDatabase, kind: str, number: int) -> None:
         unit[StreamRepository].append(Announcement(kind, 1, 1, node, {"number": number}), int(time.time()))
 
 
-async def _listen(hub: ServedHub, listener: Listener, gate: asyncio.Semaphore) -> None:
-    for until in (*listener.cuts, EVENTS):
-        async with gate:
+async def _listen(hub: ServedHub, listener: Listener, semaphore: asyncio.Semaphore) -> None:
+    for until in (*listener.disconnect_after, EVENTS):
+        async with semaphore:
             reader, writer = await asyncio.open_connection("127.0.0.1", hub.port)
-            last = listener.got[-1] if listener.got else 0
+            last = listener.received[-1] if listener.received else 0
             writer.write(
                 f"GET /v1/events HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {hub.token}\r\n"
                 f"Last-Event-ID: {last}\r\n\r\n".encode()
@@ -105,7 +105,7 @@ async def _listen(hub: ServedHub, listener: Listener, gate: asyncio.Semaphore) -
                 raise RuntimeError(head.decode(errors="replace"))
         listener.connections += 1
         number = 0
-        while len(listener.got) < until:
+        while len(listener.received) < until:
             line = await reader.readline()
             if not line:
                 raise RuntimeError("the stream ended by itself")
@@ -113,13 +113,13 @@ async def _listen(hub: ServedHub, listener: Listener, gate: asyncio.Semaphore) -
                 number = int(line[4:])
             elif line.startswith(b"event: "):
                 # A stream's first line has a number, and no event.
-                listener.got.append(number)
+                listener.received.append(number)
         # Cut at once: the rest of the event, and whatever follows it, is lost on the way.
         writer.transport.abort()
     listener.ended_s = time.monotonic()
 
 
-def _wrong(got: list[int], wanted: list[int]) -> int:
-    if got == wanted:
+def _count_errors(received: list[int], wanted: list[int]) -> int:
+    if received == wanted:
         return 0
-    return max(1, len(set(wanted) - set(got)), len(got) - len(set(got)))
+    return max(1, len(set(wanted) - set(received)), len(received) - len(set(received)))

@@ -11,16 +11,16 @@ import time
 from pathlib import Path
 
 from deploy.demo.ports import free_ports
-from tests.bench._hub import process, wait_until_it_answers
+from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 STARTS = 5
 MAX_S = 5.0
-WITHOUT = "import sys; sys.modules.update(torch=None, flwr=None); "
-SERVE = WITHOUT + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
-IMPORT = WITHOUT + "import orchestrator.app"
-COMPILED = {"PYTHONDONTWRITEBYTECODE": ""}
+BLOCK_IMPORTS = "import sys; sys.modules.update(torch=None, flwr=None); "
+SERVE = BLOCK_IMPORTS + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
+IMPORT = BLOCK_IMPORTS + "import orchestrator.app"
+BYTECODE_CACHE = {"PYTHONDONTWRITEBYTECODE": ""}
 """As Python is where nobody says otherwise: what is compiled once is kept."""
 
 
@@ -49,23 +49,23 @@ def _start(folder: Path) -> float:
         "COLLEGIUM_ARTIFACT_FOLDER": str(folder / "artifacts"),
         "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
         "COLLEGIUM_PORT": str(port),
-        **COMPILED,
+        **BYTECODE_CACHE,
     }
-    began_s = time.perf_counter()
+    start_s = time.perf_counter()
     with process([sys.executable, "-c", SERVE], folder, environment) as running:
-        wait_until_it_answers(f"http://127.0.0.1:{port}/readyz", running)
-        return time.perf_counter() - began_s
+        wait_until_ready(f"http://127.0.0.1:{port}/readyz", running)
+        return time.perf_counter() - start_s
 
 
 def _import(folder: Path) -> tuple[float, float]:
     """Wall time, and the processor's: on a machine with other work on it, that tells a disturbance."""
-    began_s, processor_s = time.perf_counter(), _of_children_s()
-    with process([sys.executable, "-c", IMPORT], folder, COMPILED) as running:
+    start_s, processor_s = time.perf_counter(), _children_cpu_s()
+    with process([sys.executable, "-c", IMPORT], folder, BYTECODE_CACHE) as running:
         if running.wait(60) != 0:
             raise RuntimeError("orchestrator.app cannot be imported without torch and flwr")
-        return time.perf_counter() - began_s, _of_children_s() - processor_s
+        return time.perf_counter() - start_s, _children_cpu_s() - processor_s
 
 
-def _of_children_s() -> float:
+def _children_cpu_s() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime

@@ -35,7 +35,9 @@ ALL_RULES: list[dict[str, Any]] = [
 SHAPES = {"a": (2, 3), "b": (5,)}
 
 
-def run(rule: dict[str, Any], contributions: list[Contribution], parent: Tensors) -> dict[str, FloatArray]:
+def run_rule(
+    rule: dict[str, Any], contributions: list[Contribution], parent: Tensors
+) -> dict[str, FloatArray]:
     return aggregate(RULES.validate_python(rule), contributions, parent=parent)
 
 
@@ -65,13 +67,13 @@ SMALL = st.integers(-64, 64).map(float)
 """Sums, squares and products of these are exact, so that ties are ties."""
 
 
-def columns(contributions: list[Contribution], name: str) -> list[list[float]]:
+def values_by_element(contributions: list[Contribution], name: str) -> list[list[float]]:
     """For each element of a tensor, the contributions' values in order."""
     rows = [c.tensors[name].ravel().tolist() for c in contributions]
     return [list(values) for values in zip(*rows, strict=True)]
 
 
-def vector(tensors: Tensors) -> NDArray[np.float64]:
+def flatten(tensors: Tensors) -> NDArray[np.float64]:
     return np.concatenate([tensors[name].astype(np.float64).ravel() for name in sorted(tensors)])
 
 
@@ -91,7 +93,7 @@ def test_no_rule_depends_on_the_order_of_arrival(
     shuffled = list(contributions)
     random.shuffle(shuffled)
     for rule in ALL_RULES:
-        expected, result = run(rule, contributions, parent), run(rule, shuffled, parent)
+        expected, result = run_rule(rule, contributions, parent), run_rule(rule, shuffled, parent)
         for name, shape in SHAPES.items():
             assert result[name].tobytes() == expected[name].tobytes(), rule
             assert (result[name].shape, result[name].dtype) == (shape, parent[name].dtype)
@@ -107,7 +109,7 @@ def test_of_equal_contributions_every_rule_makes_that_one(
     for digests in (["same"] * copies, [f"digest {n}" for n in range(copies)]):
         same = [Contribution(f"0x{n + 1:040x}", digest, original) for n, digest in enumerate(digests)]
         for rule in ALL_RULES:
-            result = run(rule, same, original)
+            result = run_rule(rule, same, original)
             for name in SHAPES:
                 np.testing.assert_array_equal(result[name], original[name], err_msg=str(rule))
 
@@ -120,7 +122,7 @@ def test_the_means_are_the_ones_that_plain_python_computes(case: tuple[list[Cont
         weights = [1.0] * len(weights)
     for name, like in parent.items():
         plain, weighted = [], []
-        for values in columns(contributions, name):
+        for values in values_by_element(contributions, name):
             total = weighted_total = 0.0
             for value, weight in zip(values, weights, strict=True):
                 total += value
@@ -129,8 +131,10 @@ def test_the_means_are_the_ones_that_plain_python_computes(case: tuple[list[Cont
                 assert Fraction(weight * value) == Fraction(weight) * Fraction(value)
             plain.append(total / len(values))
             weighted.append(weighted_total / sum(weights))
-        assert run({"rule": "mean"}, contributions, parent)[name].tobytes() == cast(plain, like)
-        assert run({"rule": "weighted_mean"}, contributions, parent)[name].tobytes() == cast(weighted, like)
+        assert run_rule({"rule": "mean"}, contributions, parent)[name].tobytes() == cast(plain, like)
+        assert run_rule({"rule": "weighted_mean"}, contributions, parent)[name].tobytes() == cast(
+            weighted, like
+        )
 
 
 @given(cases(), st.integers(1, 7))
@@ -142,20 +146,20 @@ def test_median_and_trimmed_mean_are_the_ones_that_sorting_gives(
     trimmed = min(trim, (count - 1) // 2)
     for name, like in parent.items():
         medians, means = [], []
-        for values in columns(contributions, name):
+        for values in values_by_element(contributions, name):
             ordered = sorted(values)
             medians.append((0.0 + ordered[(count - 1) // 2] + ordered[count // 2]) / 2)
             total = 0.0
             for value in ordered[trimmed : count - trimmed]:
                 total += value
             means.append(total / (count - 2 * trimmed))
-        median = run({"rule": "coordinate_median"}, contributions, parent)[name]
+        median = run_rule({"rule": "coordinate_median"}, contributions, parent)[name]
         assert median.tobytes() == cast(medians, like)
         np.testing.assert_array_equal(
             median,
             np.median([c.tensors[name].astype(np.float64) for c in contributions], axis=0).astype(like.dtype),
         )
-        result = run({"rule": "trimmed_mean", "trim": trim}, contributions, parent)[name]
+        result = run_rule({"rule": "trimmed_mean", "trim": trim}, contributions, parent)[name]
         assert result.tobytes() == cast(means, like)
 
 
@@ -164,7 +168,7 @@ def test_krum_and_multi_krum_rank_as_exact_arithmetic_does(
     case: tuple[list[Contribution], Tensors], byzantine: int, keep: int
 ) -> None:
     contributions, parent = case
-    vectors = [[Fraction(float(x)) for x in vector(c.tensors)] for c in contributions]
+    vectors = [[Fraction(float(x)) for x in flatten(c.tensors)] for c in contributions]
     count = len(vectors)
     scores = []
     for i, x in enumerate(vectors):
@@ -173,14 +177,14 @@ def test_krum_and_multi_krum_rank_as_exact_arithmetic_does(
         )
         scores.append(sum(distances[: max(1, count - byzantine - 2)]))
     ranked = sorted(range(count), key=lambda i: (scores[i], i))
-    best = run({"rule": "krum", "byzantine": byzantine}, contributions, parent)
+    best = run_rule({"rule": "krum", "byzantine": byzantine}, contributions, parent)
     kept = sorted(ranked[: max(1, min(keep, count - byzantine))])
-    several = run(
+    several = run_rule(
         {"rule": "multi_krum", "byzantine": byzantine, "keep": keep, "weights": "improvement"},
         contributions,
         parent,
     )
-    expected = run({"rule": "weighted_mean"}, [contributions[i] for i in kept], parent)
+    expected = run_rule({"rule": "weighted_mean"}, [contributions[i] for i in kept], parent)
     for name in SHAPES:
         np.testing.assert_array_equal(best[name], contributions[ranked[0]].tensors[name])
         assert several[name].tobytes() == expected[name].tobytes()
@@ -192,15 +196,15 @@ def test_the_norm_clipped_mean_is_the_one_of_the_formula(
 ) -> None:
     contributions, parent = case
     rule = {"rule": "norm_clipped_mean", "max_norm_millionths": max_norm_millionths}
-    max_norm, centre = max_norm_millionths / 1e6, vector(parent)
+    max_norm, centre = max_norm_millionths / 1e6, flatten(parent)
     weights = np.array([c.weight for c in contributions], dtype=np.float64)
     weights = weights if weights.any() else np.ones(len(weights))
-    updates = [vector(c.tensors) - centre for c in contributions]
+    updates = [flatten(c.tensors) - centre for c in contributions]
     scales = [1 if not u.any() else min(1.0, max_norm / float(np.linalg.norm(u))) for u in updates]
     moved = sum(w * s * u for w, s, u in zip(weights, scales, updates, strict=True)) / weights.sum()
-    result = run(rule, contributions, parent)
+    result = run_rule(rule, contributions, parent)
     relative = 1e-6 if parent["a"].dtype == np.float32 else 1e-3
-    np.testing.assert_allclose(vector(result), centre + moved, rtol=relative, atol=100 * relative)
+    np.testing.assert_allclose(flatten(result), centre + moved, rtol=relative, atol=100 * relative)
     # The update of all together is no longer than the bound, whatever each of them was.
     assert float(np.linalg.norm(moved)) <= max_norm * (1 + 1e-9)
 
@@ -216,7 +220,7 @@ def test_the_geometric_median_is_the_one_of_the_formula(
         "iterations": iterations,
         "smoothing_millionths": smoothing_millionths,
     }
-    points = np.stack([vector(c.tensors) for c in contributions])
+    points = np.stack([flatten(c.tensors) for c in contributions])
     weights = np.array([c.weight for c in contributions], dtype=np.float64)
     weights = weights if weights.any() else np.ones(len(weights))
     distances = np.array(
@@ -231,7 +235,7 @@ def test_the_geometric_median_is_the_one_of_the_formula(
         coefficients = weights / np.maximum(smoothing_millionths / 1e6, distances)
         point = (coefficients[:, None] * points).sum(axis=0) / coefficients.sum()
         distances = np.linalg.norm(points - point, axis=1)
-    result = vector(run(rule, contributions, parent))
+    result = flatten(run_rule(rule, contributions, parent))
     relative = 1e-6 if parent["a"].dtype == np.float32 else 1e-3
     np.testing.assert_allclose(result, point, rtol=relative, atol=100 * relative)
 
@@ -253,17 +257,17 @@ def test_distances_are_exact_where_the_numbers_allow(case: tuple[list[Contributi
     contributions, parent = case
     adapters = [c.tensors for c in contributions]
     products_NN = factor_gram_matrix(adapters, parent)
-    expected = [[float(((vector(a) - vector(b)) ** 2).sum()) for b in adapters] for a in adapters]
+    expected = [[float(((flatten(a) - flatten(b)) ** 2).sum()) for b in adapters] for a in adapters]
     np.testing.assert_array_equal(squared_distances(products_NN), expected)
-    lengths = [float(((vector(a) - vector(parent)) ** 2).sum()) for a in adapters]
+    lengths = [float(((flatten(a) - flatten(parent)) ** 2).sum()) for a in adapters]
     np.testing.assert_array_equal(np.diag(products_NN), lengths)
 
 
 @pytest.mark.parametrize("count", range(1, 17))
 def test_the_network_sorts_everything(count: int) -> None:
     """By the 0-1 principle (Knuth, 5.3.4): what sorts all zeros and ones sorts all numbers."""
-    words = np.arange(1 << count)
-    rows = [(words >> bit) & 1 for bit in range(count)]
+    bit_patterns = np.arange(1 << count)
+    rows = [(bit_patterns >> bit) & 1 for bit in range(count)]
     for i, j in comparators(count):
         rows[i], rows[j] = np.minimum(rows[i], rows[j]), np.maximum(rows[i], rows[j])
     assert all((low <= high).all() for low, high in pairwise(rows))

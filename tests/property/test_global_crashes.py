@@ -19,10 +19,10 @@ POINTS: tuple[CrashPoint, ...] = (
     "after the record",
     "before the reply",
 )
-crashes_of_a_node = st.lists(st.sampled_from(POINTS), max_size=4)
+crash_points = st.lists(st.sampled_from(POINTS), max_size=4)
 
 
-def signed(reply: Reply) -> tuple[str, object] | None:
+def signed_message(reply: Reply) -> tuple[str, object] | None:
     """The kind of a reply and the message in it that the chain would see."""
     match reply:
         case TrainReply():
@@ -38,7 +38,7 @@ def signed(reply: Reply) -> tuple[str, object] | None:
 
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
-    crashes=st.lists(crashes_of_a_node, min_size=NODES, max_size=NODES),
+    crashes=st.lists(crash_points, min_size=NODES, max_size=NODES),
     dying_coordinators=st.sets(st.integers(min_value=1, max_value=20), max_size=4),
 )
 def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coordinators: set[int]) -> None:
@@ -53,11 +53,11 @@ def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coo
         event(f"ended {phase.label}")
         assert phase is Phase.FINAL
         for node in sim.nodes.values():
-            said: dict[str, list[object]] = defaultdict(list)
+            messages_by_kind: dict[str, list[object]] = defaultdict(list)
             for reply in node.replies:
-                if (message := signed(reply)) is not None:
-                    said[message[0]].append(message[1])
-            for kind, messages in said.items():
+                if (message := signed_message(reply)) is not None:
+                    messages_by_kind[message[0]].append(message[1])
+            for kind, messages in messages_by_kind.items():
                 assert all(message == messages[0] for message in messages), kind
             # Nobody was too late: the phases are long enough for every crash.
             assert node.address in sim.chain.attestations
@@ -70,7 +70,7 @@ def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coo
 
 
 @settings(max_examples=5, deadline=None)
-@given(points=crashes_of_a_node.filter(bool))
+@given(points=crash_points.filter(bool))
 def test_a_node_that_always_dies_does_not_stop_the_others(points: list[CrashPoint]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         sim = Sim(Path(folder), nodes=NODES)

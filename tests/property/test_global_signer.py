@@ -25,7 +25,7 @@ JSON = st.recursive(
 )
 
 
-class OneRound(SimRound):
+class SingleRoundChain(SimRound):
     """The simulated chain, which has no other round."""
 
     def __init__(self, chain: SimRound) -> None:
@@ -67,7 +67,7 @@ def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> 
     with TemporaryDirectory() as folder:
         sim = Sim(Path(folder))
         sim.chain._enter(Phase.TRAINING)
-        chain = OneRound(sim.chain)
+        chain = SingleRoundChain(sim.chain)
         addresses = list(sim.nodes)
         key = sim.nodes[sim.chain.proposers[0]].key
         right = {
@@ -77,14 +77,14 @@ def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> 
             "context": sim.chain.context,
         }
         signed = set()
-        for question in questions:
-            if isinstance(question, bytes):
-                data = question
+        for request in questions:
+            if isinstance(request, bytes):
+                data = request
             else:
-                message = right | question["message"]
+                message = right | request["message"]
                 if isinstance(message["node"], int):
                     message["node"] = addresses[message["node"] % len(addresses)]
-                data = json.dumps(question | {"message": message}).encode()
+                data = json.dumps(request | {"message": message}).encode()
             with SignatureLog(Path(folder) / "signed.sqlite") as record:
                 signer = ValidatingSigner(
                     KeySigner(key.address, key, DOMAIN), DOMAIN, chain, sim.clock, record

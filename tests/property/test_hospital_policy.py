@@ -29,7 +29,7 @@ PRECISIONS = ("float32", "bfloat16", "nf4")
 TRAINERS = ("builtin", "trl", "house")
 
 
-def any_or_some(choices: Sequence[str]) -> st.SearchStrategy[str | tuple[str, ...]]:
+def allowlists(choices: Sequence[str]) -> st.SearchStrategy[str | tuple[str, ...]]:
     """What a policy's list may say."""
     return st.one_of(st.just("any"), st.lists(st.sampled_from(choices), min_size=1, max_size=3).map(tuple))
 
@@ -67,10 +67,10 @@ policies = st.builds(
         "share_egress_summary": False,
         "kill_switch_file": "STOP",
     },
-    any_or_some(DIGESTS),
-    any_or_some(DIGESTS),
-    any_or_some(PRECISIONS),
-    any_or_some(TRAINERS),
+    allowlists(DIGESTS),
+    allowlists(DIGESTS),
+    allowlists(PRECISIONS),
+    allowlists(TRAINERS),
     st.lists(st.sampled_from(["train", "evaluate"]), min_size=1, max_size=2),
     st.one_of(st.none(), st.integers(1, 100)),
     st.one_of(
@@ -78,7 +78,7 @@ policies = st.builds(
         st.lists(windows, min_size=1, max_size=4).map(lambda w: {"time_zone": "UTC", "windows": w}),
     ),
 )
-wishes = st.builds(
+work_requests = st.builds(
     WorkRequest,
     use=st.sampled_from(["train", "evaluate"]),
     task_digest=st.sampled_from(DIGESTS),
@@ -91,18 +91,18 @@ wishes = st.builds(
 moments = st.integers(0, 7 * DAY_S - 1).map(lambda second: MONDAY.timestamp() + second)
 
 
-def read(fields: dict[str, Any]) -> Policy:
+def parse_policy(fields: dict[str, Any]) -> Policy:
     return Policy.model_validate_json(json.dumps(fields))
 
 
-def refused_by(policy: Policy, wish: WorkRequest, now_unix_s: float) -> set[str]:
-    return {refusal.rule.value for refusal in find_refusals(policy, wish, now_unix_s)}
+def violated_rules(policy: Policy, request: WorkRequest, now_unix_s: float) -> set[str]:
+    return {refusal.rule.value for refusal in find_refusals(policy, request, now_unix_s)}
 
 
 LISTS = {"tasks": DIGESTS, "base_models": DIGESTS, "precisions": PRECISIONS, "trainers": TRAINERS}
 
 
-def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
+def tighten(fields: dict[str, Any], how: str) -> dict[str, Any]:
     """The policy with one thing less in it."""
     if how in LISTS:
         listed, choices = fields[how], LISTS[how]
@@ -119,25 +119,25 @@ def tightened(fields: dict[str, Any], how: str) -> dict[str, Any]:
 
 
 @settings(deadline=None)
-@given(policies, wishes, moments, st.sampled_from([*LISTS, "uses", "steps", "hours"]))
+@given(policies, work_requests, moments, st.sampled_from([*LISTS, "uses", "steps", "hours"]))
 def test_a_tighter_policy_never_permits_more(
-    fields: dict[str, Any], wish: WorkRequest, now_unix_s: float, how: str
+    fields: dict[str, Any], request: WorkRequest, now_unix_s: float, how: str
 ) -> None:
-    looser, tighter = read(fields), read(tightened(fields, how))
-    assert refused_by(looser, wish, now_unix_s) <= refused_by(tighter, wish, now_unix_s)
+    looser, tighter = parse_policy(fields), parse_policy(tighten(fields, how))
+    assert violated_rules(looser, request, now_unix_s) <= violated_rules(tighter, request, now_unix_s)
 
 
 @settings(deadline=None)
-@given(policies, wishes, moments)
+@given(policies, work_requests, moments)
 def test_asking_for_less_is_never_refused_for_more(
-    fields: dict[str, Any], wish: WorkRequest, now_unix_s: float
+    fields: dict[str, Any], request: WorkRequest, now_unix_s: float
 ) -> None:
-    policy = read(fields)
-    less = replace(wish, steps=wish.steps // 2)
-    assert refused_by(policy, less, now_unix_s) <= refused_by(policy, wish, now_unix_s)
+    policy = parse_policy(fields)
+    less = replace(request, steps=request.steps // 2)
+    assert violated_rules(policy, less, now_unix_s) <= violated_rules(policy, request, now_unix_s)
 
 
-def minutes_of(window: dict[str, Any]) -> set[int]:
+def covered_minutes(window: dict[str, Any]) -> set[int]:
     """The minutes of a week from Monday 00:00 that a window covers, one by one."""
     begins, ends = (int(window[at][:2]) * 60 + int(window[at][3:]) for at in ("start", "end"))
     length = (ends - begins) % 1440 or 1440
@@ -149,10 +149,12 @@ def minutes_of(window: dict[str, Any]) -> set[int]:
 
 
 @given(st.lists(windows, min_size=1, max_size=4), st.integers(0, 7 * 1440 - 1))
-def test_hours_are_the_minutes_that_their_windows_cover(all_of: list[dict[str, Any]], minute: int) -> None:
-    hours = AllowedHours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": all_of}))
+def test_hours_are_the_minutes_that_their_windows_cover(
+    window_list: list[dict[str, Any]], minute: int
+) -> None:
+    hours = AllowedHours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": window_list}))
     moment = (MONDAY + timedelta(minutes=minute)).timestamp()
-    assert hours.contains(moment) is (minute in set().union(*map(minutes_of, all_of)))
+    assert hours.contains(moment) is (minute in set().union(*map(covered_minutes, window_list)))
 
 
 @given(st.integers(0, 1000), st.floats(1e-6, 1e30), st.floats(1e-3, 1e3))
@@ -173,7 +175,7 @@ def test_epsilon_grows_with_what_was_spent(costs: list[float], delta: float) -> 
 
 # A hospital's history
 
-steps_of_history = st.lists(
+history_steps = st.lists(
     st.tuples(
         st.sampled_from(
             ["leaves", "leaves again", "dies before the work", "dies before the door", "evaluates"]
@@ -189,7 +191,7 @@ MAX_STEPS_PER_DAY = 35
 
 
 @settings(max_examples=25, deadline=None)
-@given(steps_of_history)
+@given(history_steps)
 def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, int]]) -> None:
     with TemporaryDirectory() as folder:
         hospital = Hospital(Path(folder))
@@ -206,12 +208,12 @@ def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, i
         left: list[bytes] = []
         for seed, (what, seconds) in enumerate(history):
             hospital.now_unix_s += seconds
-            _live(hospital, what, seed, left)
+            _apply_step(hospital, what, seed, left)
         if (hospital.state / "egress.jsonl").exists():
             _require_within_budgets(hospital, read_rows(hospital.state), left)
 
 
-def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
+def _apply_step(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
     try:
         round_number = 1 if what == "leaves again" else seed + 2
         enforcer = hospital.enforcer(
@@ -224,11 +226,11 @@ def _live(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
         if what == "dies before the door":
             return
         adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        answer = enforcer.release_result(
+        result = enforcer.release_result(
             make_tensors(99), SiteResult(adapter=adapter, metrics={"records": 24})
         )
-        if answer.adapter is not None:
-            left.append(hospital.spec.manifest.encode(answer.adapter))
+        if result.adapter is not None:
+            left.append(hospital.spec.manifest.encode(result.adapter))
     except PolicyRefusalError:
         pass
 

@@ -74,7 +74,7 @@ class History(RuleBasedStateMachine):
 
     # --- what happens
 
-    def happen(self, event: Event) -> None:
+    def emit(self, event: Event) -> None:
         """Append an event to the log, and to the ledger."""
         block, index = divmod(len(self.log), 2)
         self.log.append((IndexedEvent(event, block, DIGEST, DIGEST, index), block * BLOCK_S))
@@ -98,12 +98,12 @@ class History(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         for group, node in enumerate(NODES):
-            self.happen(events.NodeAdmitted(node, node, group, 0))
-        self.happen(events.TaskCreated(1, DIGEST, TERMS, 0))
+            self.emit(events.NodeAdmitted(node, node, group, 0))
+        self.emit(events.TaskCreated(1, DIGEST, TERMS, 0))
 
     @rule(node=nodes, admits=st.booleans())
     def dismiss_or_admit(self, node: str, admits: bool) -> None:
-        self.happen(
+        self.emit(
             events.NodeAdmitted(node, node, NODES.index(node), 1) if admits else events.NodeDismissed(node)
         )
 
@@ -111,12 +111,12 @@ class History(RuleBasedStateMachine):
     def void(self) -> None:
         for state in self.rounds[-1:]:
             if state.phase is Phase.FINAL and not state.is_voided:
-                self.happen(events.RoundVoided(1, state.round))
+                self.emit(events.RoundVoided(1, state.round))
 
     @rule(node=nodes)
     def approve_or_revoke(self, node: str) -> None:
         approves = node in self.task.approved
-        self.happen(
+        self.emit(
             events.Revoked(1, node, 0, 0, "0x") if approves else events.Approved(1, node, DIGEST, 0, 0, "0x")
         )
 
@@ -124,46 +124,46 @@ class History(RuleBasedStateMachine):
     @rule()
     def pause_or_unpause(self) -> None:
         is_paused = not self.task.is_paused
-        self.happen(events.TaskPauseChanged(1, is_paused))
+        self.emit(events.TaskPauseChanged(1, is_paused))
         if is_paused and self.task.has_open_round:
             self.end(Phase.ABORTED, DIGEST, {})
 
     @precondition(lambda self: not self.task.is_over and not self.task.is_cancelled)
     @rule()
     def cancel(self) -> None:
-        self.happen(events.TaskCancelled(1))
+        self.emit(events.TaskCancelled(1))
         if not self.task.has_open_round:
-            self.happen(events.TaskEnded(1, 9))
+            self.emit(events.TaskEnded(1, 9))
 
     @precondition(lambda self: self.task.may_open_rounds and not self.task.has_open_round)
     @rule()
     def request(self) -> None:
         number = self.task.rounds_requested + 1
-        self.happen(events.RoundRequested(1, number, self.task.parent_digest, 9, 1_000, NODES))
+        self.emit(events.RoundRequested(1, number, self.task.parent_digest, 9, 1_000, NODES))
 
     @precondition(lambda self: self.open_in(Phase.REQUESTED))
     @rule(order=st.permutations(NODES))
     def draw(self, order: list[str]) -> None:
         number = self.number
-        self.happen(events.Drawn(1, number, DIGEST, tuple(order[:2]), tuple(order[1:4])))
-        self.happen(events.PhaseChanged(1, number, Phase.TRAINING, CONTEXT, 1_000))
+        self.emit(events.Drawn(1, number, DIGEST, tuple(order[:2]), tuple(order[1:4])))
+        self.emit(events.PhaseChanged(1, number, Phase.TRAINING, CONTEXT, 1_000))
 
     @precondition(lambda self: self.open_in(Phase.TRAINING))
     @rule(node=nodes, digest=digests)
     def propose(self, node: str, digest: str) -> None:
-        self.happen(events.Proposed(1, self.number, node, digest, "0x"))
+        self.emit(events.Proposed(1, self.number, node, digest, "0x"))
 
     @precondition(lambda self: self.open_in(Phase.OPENING))
     @rule(node=nodes, digest=digests)
     def open(self, node: str, digest: str) -> None:
         if all(proposal.node != node for proposal in self.present.proposals):
-            self.happen(events.Opened(1, self.number, node, digest, DIGEST))
+            self.emit(events.Opened(1, self.number, node, digest, DIGEST))
 
     @precondition(lambda self: self.open_in(Phase.COMMITTING))
     @rule(node=nodes, digest=digests)
     def commit(self, node: str, digest: str) -> None:
         if self.present.get_vote(node) is None:
-            self.happen(events.Committed(1, self.number, node, digest, "0x"))
+            self.emit(events.Committed(1, self.number, node, digest, "0x"))
 
     @precondition(lambda self: self.open_in(Phase.REVEALING))
     @rule(node=nodes, data=st.data())
@@ -172,13 +172,13 @@ class History(RuleBasedStateMachine):
         if vote is not None and vote.scores_micronats is None:
             count = len(self.present.proposals)
             given = tuple(data.draw(st.lists(scores, min_size=count, max_size=count)))
-            self.happen(events.Revealed(1, self.number, node, given, DIGEST))
+            self.emit(events.Revealed(1, self.number, node, given, DIGEST))
 
     @precondition(lambda self: self.open_in(Phase.ATTESTING))
     @rule(node=nodes, digest=digests, score=scores)
     def attest(self, node: str, digest: str, score: int) -> None:
         if all(attestation.node != node for attestation in self.present.attestations):
-            self.happen(events.Attested(1, self.number, node, digest, score, "0x"))
+            self.emit(events.Attested(1, self.number, node, digest, score, "0x"))
 
     @precondition(lambda self: self.open_round and Phase.TRAINING <= self.open_round.phase < Phase.ATTESTING)
     @rule(data=st.data())
@@ -189,9 +189,9 @@ class History(RuleBasedStateMachine):
             verdicts = st.sampled_from([Standing.UNSCORED, Standing.REFUSED, Standing.ACCEPTED])
             standings = tuple(data.draw(st.lists(verdicts, min_size=size, max_size=size)))
             values = tuple(data.draw(st.lists(scores, min_size=size, max_size=size)))
-            self.happen(events.Tallied(1, self.number, proposers, standings, values))
+            self.emit(events.Tallied(1, self.number, proposers, standings, values))
         following = Phase(self.present.phase + 1)
-        self.happen(events.PhaseChanged(1, self.number, following, CONTEXT, 1_000))
+        self.emit(events.PhaseChanged(1, self.number, following, CONTEXT, 1_000))
 
     @precondition(lambda self: self.open_round is not None)
     @rule(
@@ -203,11 +203,11 @@ class History(RuleBasedStateMachine):
         number, settled = self.number, tuple(sorted(points))
         parent = digest if outcome is Phase.FINAL else self.task.parent_digest
         units, faults = tuple(points[node] for node in settled), (Fault.SILENT,) * len(settled)
-        self.happen(events.PhaseChanged(1, number, outcome, CONTEXT, 0))
-        self.happen(events.Settled(1, number, settled, units, faults))
-        self.happen(events.RoundClosed(1, number, outcome, parent, 9))
+        self.emit(events.PhaseChanged(1, number, outcome, CONTEXT, 0))
+        self.emit(events.Settled(1, number, settled, units, faults))
+        self.emit(events.RoundClosed(1, number, outcome, parent, 9))
         if self.task.rounds_played == TERMS.rounds or self.task.is_cancelled:
-            self.happen(events.TaskEnded(1, 9))
+            self.emit(events.TaskEnded(1, 9))
 
     @property
     def present(self) -> RoundState:
@@ -237,7 +237,7 @@ class History(RuleBasedStateMachine):
             assert times == sorted(times)
 
     @invariant()
-    def nobody_speaks_twice_and_lists_ascend(self) -> None:
+    def lists_are_sorted_with_one_entry_per_node(self) -> None:
         for state in self.rounds:
             for entries in (state.proposals, state.votes, state.attestations):
                 order = [int(entry.node, 16) for entry in entries]
@@ -251,7 +251,7 @@ class History(RuleBasedStateMachine):
         )
 
     @invariant()
-    def balances_are_the_sums_of_what_was_not_voided(self) -> None:
+    def balances_exclude_voided_rounds(self) -> None:
         results = [result for state in self.rounds for result in state.results]
         assert results == [self.ledger.get(ResultState, 1, each.round, each.node) for each in results]
         for group, node in enumerate(NODES):
@@ -259,7 +259,7 @@ class History(RuleBasedStateMachine):
             assert self.task.points.get(group, 0) == sum(counted)
 
     @invariant()
-    def seconds_of_phases_add_up(self) -> None:
+    def phase_durations_add_up(self) -> None:
         for state in self.rounds:
             end_unix_s = state.phases[-1].started_unix_s + (0 if state.phase.closed else 7)
             assert (
@@ -270,13 +270,13 @@ class History(RuleBasedStateMachine):
         """A new ledger for each event, which goes on from what is stored, gives the same versions."""
         versions: list[Projected] = []
         for entry in self.log:
-            ledger = ledger_over(*versions)
+            ledger = make_ledger(*versions)
             ledger.apply(*entry)
             versions += ledger.versions
         assert versions == self.ledger.versions
 
 
-def ledger_over(*versions: Any) -> Ledger:
+def make_ledger(*versions: Any) -> Ledger:
     return Ledger(
         lambda kind, keys: [each for each in versions if type(each) is kind and build_state_key(each) in keys]
     )
@@ -288,7 +288,7 @@ TestHistory = History.TestCase
 @given(phase=st.sampled_from(list(Phase)), seen=st.sampled_from(list(Phase)[1:]))
 def test_a_late_phase_event_never_moves_a_round_back(phase: Phase, seen: Phase) -> None:
     state = replace(open_round(), phase=seen, phases=(PhaseStart(seen, 0),))
-    ledger = ledger_over(state)
+    ledger = make_ledger(state)
     ledger.apply(IndexedEvent(events.PhaseChanged(1, 1, phase, CONTEXT, 5), 1, DIGEST, DIGEST, 0), 10)
     assert ledger.get(RoundState, 1, 1).phase == max(phase, seen)
 
@@ -350,7 +350,7 @@ def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> Non
 
 
 def test_funders_without_end_cost_few_refunds() -> None:
-    ledger = ledger_over(task(ended_unix_s=0))
+    ledger = make_ledger(task(ended_unix_s=0))
     for number in range(2 * MAX_FUNDERS):
         ledger.apply(IndexedEvent(events.Funded(1, f"0x{number:040}", 1), 1, DIGEST, DIGEST, number), 0)
     funded = ledger.get(TaskState, 1)
@@ -381,7 +381,7 @@ round_fields = {
     "round": st.integers(min_value=1, max_value=(1 << 32) - 1),
     "context": st.just(CONTEXT),
 }
-of_nonce = {
+nonce_fields = {
     "node": st.just(NODES[0]),
     "nonce": st.integers(min_value=0, max_value=(1 << 64) - 1),
     "expiry_unix_s": st.integers(min_value=0, max_value=(1 << 64) - 1),
@@ -411,11 +411,11 @@ messages = st.one_of(
     ),
     st.builds(
         chain.RelayApproval,
-        st.builds(Approval, **of_nonce, task=task_numbers, terms_digest=digests, policy_digest=digests),
+        st.builds(Approval, **nonce_fields, task=task_numbers, terms_digest=digests, policy_digest=digests),
         signatures,
     ),
-    st.builds(chain.RelayRevocation, st.builds(Revocation, **of_nonce, task=task_numbers), signatures),
-    st.builds(chain.RelayRotation, st.builds(Rotation, **of_nonce, signer=nodes), signatures),
+    st.builds(chain.RelayRevocation, st.builds(Revocation, **nonce_fields, task=task_numbers), signatures),
+    st.builds(chain.RelayRotation, st.builds(Rotation, **nonce_fields, signer=nodes), signatures),
 )
 calls = messages | st.one_of(
     st.just(chain.ExecuteAction(signed_action(Pause(task=1)))),

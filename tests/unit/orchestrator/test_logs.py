@@ -83,7 +83,7 @@ def test_what_is_bound_stands_in_the_line(log: Log) -> None:
 
 
 @pytest.mark.parametrize(
-    ("said", "written"),
+    ("value", "written"),
     [
         (f"token {TOKEN}.", f"token {REDACTED}."),
         ({"authorization": f"Bearer {TOKEN}"}, "{'authorization': 'Bearer " + REDACTED + "'}"),
@@ -96,9 +96,9 @@ def test_what_is_bound_stands_in_the_line(log: Log) -> None:
         ("a bearer token is needed", "a bearer token is needed"),
     ],
 )
-def test_what_looks_like_a_secret_is_blotted_out(log: Log, said: object, written: str) -> None:
-    log.logger.info("%s", said)
-    log.logger.info("in a field", extra={"field": str(said)})
+def test_what_looks_like_a_secret_is_blotted_out(log: Log, value: object, written: str) -> None:
+    log.logger.info("%s", value)
+    log.logger.info("in a field", extra={"field": str(value)})
     first, second = log.lines
     assert first["event"] == second["field"] == written
 

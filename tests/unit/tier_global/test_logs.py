@@ -55,7 +55,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     )
     collect = SimMailbox.collect
 
-    def collect_from_a_liar(mailbox: SimMailbox) -> list[Delivery]:
+    def collect_wrong_reply_type(mailbox: SimMailbox) -> list[Delivery]:
         return [
             Delivery(delivery.message_id, reply)
             if isinstance(delivery.reply, IdentifyReply) and delivery.reply.node == opening.node
@@ -63,7 +63,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
             for delivery in collect(mailbox)
         ]
 
-    monkeypatch.setattr(SimMailbox, "collect", collect_from_a_liar)
+    monkeypatch.setattr(SimMailbox, "collect", collect_wrong_reply_type)
     assert sim.coordinate() is Phase.FINAL
     assert "replied with train\n" in log.getvalue()
     assert max(len(line) for line in log.getvalue().splitlines()) < 300

@@ -28,51 +28,51 @@ class FixedRpc(Rpc):
         return self.result
 
 
-def reader(rpc: Rpc) -> ContractReader:
+def make_reader(rpc: Rpc) -> ContractReader:
     return ContractReader(rpc, {"Registry": ADDRESS, "Lens": ADDRESS})
 
 
-def words(*numbers: int) -> bytes:
+def abi_words(*numbers: int) -> bytes:
     return b"".join(number.to_bytes(32) for number in numbers)
 
 
 def test_a_view_takes_one_request_and_is_typed() -> None:
     data = encode(["address", "address", "uint64", "bool", "uint64"], [ADDRESS, ADDRESS, 3, True, 4])
     rpc = FixedRpc("0x" + data.hex())
-    assert reader(rpc).node(ADDRESS.lower()) == NodeView(ADDRESS, ADDRESS, 3, True, 4)
+    assert make_reader(rpc).node(ADDRESS.lower()) == NodeView(ADDRESS, ADDRESS, 3, True, 4)
     assert rpc.methods == ["eth_call"]
 
 
 def test_a_revert_keeps_its_name() -> None:
     with pytest.raises(ContractRevertError) as raised:
-        reader(FixedRpc(ContractRevertError("TaskUnknown"))).task(1)
+        make_reader(FixedRpc(ContractRevertError("TaskUnknown"))).task(1)
     assert raised.value.reason == "TaskUnknown"
 
 
 @pytest.mark.parametrize("result", [7, {}, "0x1", "text"])
 def test_a_result_that_is_not_hex_data_is_a_chain_error(result: object) -> None:
     with pytest.raises(ChainError):
-        reader(FixedRpc(result)).node(ADDRESS)
+        make_reader(FixedRpc(result)).node(ADDRESS)
 
 
 @pytest.mark.parametrize("data", [b"", bytes(31), b"\xff" * 160, bytes(MAX_VIEW_RESULT_BYTES + 32)], ids=len)
 def test_undecodable_or_oversized_data_is_rejected(data: bytes) -> None:
     with pytest.raises(InvalidViewError):
-        reader(FixedRpc("0x" + data.hex())).node(ADDRESS)
+        make_reader(FixedRpc("0x" + data.hex())).node(ADDRESS)
 
 
 def test_data_that_points_to_one_array_many_times_is_rejected() -> None:
     # A round's 9 static fields, then 8 arrays. The first three share one array of 100 addresses.
     head_bytes = 17 * 32
     offsets = [head_bytes + 32] * 3 + [head_bytes] * 5
-    data = words(32, *[0] * 9, *offsets, 0, 100, *[1] * 100)
+    data = abi_words(32, *[0] * 9, *offsets, 0, 100, *[1] * 100)
     with pytest.raises(InvalidViewError, match="more than once"):
-        reader(FixedRpc("0x" + data.hex())).round(1, 1)
+        make_reader(FixedRpc("0x" + data.hex())).round(1, 1)
 
 
 def test_a_contract_that_is_not_deployed_is_named() -> None:
     with pytest.raises(InvalidViewError, match="Treasury"):
-        reader(FixedRpc("0x")).read(int, "Treasury", "collateral")
+        make_reader(FixedRpc("0x")).read(int, "Treasury", "collateral")
 
 
 @pytest.mark.parametrize("task", [-1, 1 << 64])

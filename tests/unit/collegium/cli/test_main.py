@@ -167,7 +167,7 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "words"),
+    ("arguments", "code", "expected"),
     [
         (["node", "list"], "no_hub", "--url and --token-file"),
         (
@@ -186,15 +186,15 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
     ],
 )
 def test_bad_input_is_said(
-    arguments: list[str], code: str, words: str, monkeypatch: pytest.MonkeyPatch
+    arguments: list[str], code: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("COLLEGIUM_RPC_URL", raising=False)
     done = runner.invoke(app, [*arguments, "--json"])
     assert done.exit_code == ExitCode.BAD_INPUT, done.output
     envelope = json.loads(done.stdout)
     assert (envelope["ok"], envelope["error"]["code"]) == (False, code)
-    assert words in envelope["error"]["message"]
-    assert words in done.stderr
+    assert expected in envelope["error"]["message"]
+    assert expected in done.stderr
 
 
 def test_a_hub_that_is_not_there(tmp_path: Path) -> None:
@@ -215,15 +215,15 @@ def test_daemons_without_their_settings_say_what_is_missing(
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", str(tmp_path / "none.json"))
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
 
-    def said(command: str) -> str:
+    def error_output(command: str) -> str:
         done = runner.invoke(app, [command])
         assert done.exit_code == ExitCode.BAD_INPUT
         return done.stderr
 
-    assert "collegium hub upgrade" in said("worker")
-    assert "COLLEGIUM_DEPLOYMENT_FILE" in said("serve")
+    assert "collegium hub upgrade" in error_output("worker")
+    assert "COLLEGIUM_DEPLOYMENT_FILE" in error_output("serve")
     migrate(f"sqlite:///{tmp_path}/hub.sqlite3")
-    assert "COLLEGIUM_DEPLOYMENT_FILE" in said("worker")
+    assert "COLLEGIUM_DEPLOYMENT_FILE" in error_output("worker")
 
 
 def test_help_imports_nothing_heavy() -> None:

@@ -41,13 +41,13 @@ def is_valid(schema: dict[str, Any], value: Any) -> bool:
     return jsonschema_rs.validator_for({**schema, "components": DESCRIPTION["components"]}).is_valid(value)
 
 
-class DescribedServer:
+class OpenApiServer:
     """Answers with the description's own examples, and refuses what it does not describe."""
 
     def __init__(self) -> None:
         self.operations: list[str] = []
 
-    def answer(self, request: httpx.Request) -> httpx.Response:
+    def respond(self, request: httpx.Request) -> httpx.Response:
         operation = operation_for(request.method, request.url.path)
         self.operations.append(operation["operationId"])
         self._check(request, operation)
@@ -126,11 +126,11 @@ CALLS: dict[str, Callable[[Client], Any]] = {
 
 @pytest.mark.parametrize("operation", CALLS)
 def test_the_typed_client_sends_and_reads_what_is_described(operation: str) -> None:
-    server = DescribedServer()
-    with Client("http://hub.test", "token", transport=httpx.MockTransport(server.answer)) as api:
-        answer = CALLS[operation](api)
+    server = OpenApiServer()
+    with Client("http://hub.test", "token", transport=httpx.MockTransport(server.respond)) as api:
+        respond = CALLS[operation](api)
     assert operation in server.operations
-    first = answer[0] if isinstance(answer, list) else answer
+    first = respond[0] if isinstance(respond, list) else respond
     if isinstance(first, ResponseModel):
         assert first.model_dump(mode="json")
     else:
@@ -163,8 +163,8 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
 
 @pytest.mark.parametrize("operation", NODE_CALLS)
 def test_the_nodes_client_sends_and_reads_what_is_described(operation: str) -> None:
-    server = DescribedServer()
-    NODE_CALLS[operation](HttpHub("http://hub.test", "token", httpx.MockTransport(server.answer)))
+    server = OpenApiServer()
+    NODE_CALLS[operation](HttpHub("http://hub.test", "token", httpx.MockTransport(server.respond)))
     assert server.operations == [operation]
 
 
@@ -175,10 +175,10 @@ def test_every_message_of_a_node_is_tried() -> None:
 # --- the client alone
 
 
-def client(*told: httpx.Response | Exception, seen: list[httpx.Request] | None = None) -> Client:
-    left = list(told)
+def client(*responses: httpx.Response | Exception, seen: list[httpx.Request] | None = None) -> Client:
+    left = list(responses)
 
-    def answer(request: httpx.Request) -> httpx.Response:
+    def respond(request: httpx.Request) -> httpx.Response:
         if seen is not None:
             seen.append(request)
         next_one = left.pop(0)
@@ -186,11 +186,11 @@ def client(*told: httpx.Response | Exception, seen: list[httpx.Request] | None =
             raise next_one
         return next_one
 
-    return Client("http://hub.test", "token", transport=httpx.MockTransport(answer))
+    return Client("http://hub.test", "token", transport=httpx.MockTransport(respond))
 
 
 @pytest.fixture(autouse=True)
-def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+def _no_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("time.sleep", lambda _: None)
 
 

@@ -31,5 +31,5 @@ def test_only_a_program_spares_its_imports_and_its_garbage_is_still_freed(
     (tmp_path / "ours").mkdir()
     (tmp_path / "ours" / "__init__.py").write_text("import tier_local")
     (tmp_path / "ours" / "program.py").write_text(_PROGRAM)
-    said = subprocess.check_output([sys.executable, *arguments], cwd=tmp_path, text=True)
-    assert said == f"{is_spared} True\n"
+    output = subprocess.check_output([sys.executable, *arguments], cwd=tmp_path, text=True)
+    assert output == f"{is_spared} True\n"

@@ -16,7 +16,7 @@ from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, make_adapter
 NAN = np.float16("nan").tobytes()
 
 
-@pytest.mark.parametrize("piece_bytes", [1, 7, 1 << 20])
+@pytest.mark.parametrize("chunk_bytes", [1, 7, 1 << 20])
 @pytest.mark.parametrize(
     ("data", "digest"),
     [
@@ -30,20 +30,20 @@ NAN = np.float16("nan").tobytes()
     ],
     ids=["NaN", "gone bad", "another", "short", "long", "other names", "empty"],
 )
-def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, piece_bytes: int) -> None:
-    with pytest.raises(InvalidAdapterError) as whole:
+def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, chunk_bytes: int) -> None:
+    with pytest.raises(InvalidAdapterError) as unchunked_error:
         MANIFEST.decode(data, digest=digest)
-    pieces = [data[start : start + piece_bytes] for start in range(0, len(data), piece_bytes)]
-    with pytest.raises(type(whole.value)) as in_pieces:
-        MANIFEST.check_file(len(data), pieces, digest=digest)
-    assert str(in_pieces.value) == str(whole.value)
+    chunks = [data[start : start + chunk_bytes] for start in range(0, len(data), chunk_bytes)]
+    with pytest.raises(type(unchunked_error.value)) as chunked_error:
+        MANIFEST.check_file(len(data), chunks, digest=digest)
+    assert str(chunked_error.value) == str(unchunked_error.value)
 
 
 def test_a_large_file_of_another_kind_is_not_read() -> None:
-    pieces = (bytes(1 << 20) for _ in range(1 << 10))
+    chunks = (bytes(1 << 20) for _ in range(1 << 10))
     with pytest.raises(NonCanonicalFileError, match="has 1073741824 bytes"):
-        MANIFEST.check_file(1 << 30, pieces)
-    assert sum(1 for _ in pieces) == (1 << 10) - 1
+        MANIFEST.check_file(1 << 30, chunks)
+    assert sum(1 for _ in chunks) == (1 << 10) - 1
 
 
 def test_a_tensor_stays_valid_while_others_are_asked_for(tmp_path: Path) -> None:
@@ -51,7 +51,7 @@ def test_a_tensor_stays_valid_while_others_are_asked_for(tmp_path: Path) -> None
     assert MANIFEST.encode(dict(FileTensors(MANIFEST, tmp_path / "file"))) == INITIAL_ADAPTER
 
 
-FOLD = """
+AGGREGATE_SCRIPT = """
 import sys
 from pathlib import Path
 from contracts.adapter.adapter_file import FileTensors, write_tensors
@@ -81,7 +81,9 @@ def test_an_aggregate_of_files_takes_less_memory_than_one_of_them(tmp_path: Path
         tensors = dict.fromkeys((each.name for each in manifest.tensors), np.full(1 << 18, level, np.float32))
         (tmp_path / str(level)).write_bytes(manifest.encode(tensors))
 
-    done = subprocess.run([sys.executable, "-c", FOLD, tmp_path], capture_output=True, text=True, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", AGGREGATE_SCRIPT, tmp_path], capture_output=True, text=True, check=True
+    )
 
     assert 1024 * int(done.stdout) < manifest.file_bytes * 3 / 4
     assert 0 < FileTensors(manifest, tmp_path / "aggregate")["t79"][0] < 1

@@ -56,18 +56,18 @@ def test_the_canonical_file_is_ordered_by_name_alone_and_aligned() -> None:
 
 def test_a_file_of_tensors_made_one_by_one_is_the_same() -> None:
     tensors = good_tensors()
-    asked = []
+    requested = []
 
     def make(name: str) -> FloatArray:
-        asked.append(name)
+        requested.append(name)
         return tensors[name]
 
     assert b"".join(MANIFEST.iter_chunks_lazily(make)) == MANIFEST.encode(tensors)
-    assert asked == ["a.weight", "b.weight"]
+    assert requested == ["a.weight", "b.weight"]
 
 
 @pytest.mark.parametrize(
-    ("made", "error"),
+    ("tensor", "error"),
     [
         (np.array([1, np.inf, 0], dtype=np.float32), NonFiniteError),
         (np.zeros(4, dtype=np.float32), ShapeMismatchError),
@@ -75,13 +75,13 @@ def test_a_file_of_tensors_made_one_by_one_is_the_same() -> None:
     ],
 )
 def test_a_tensor_that_is_made_wrong_does_not_get_into_the_file(
-    made: FloatArray, error: type[InvalidAdapterError]
+    tensor: FloatArray, error: type[InvalidAdapterError]
 ) -> None:
-    tensors = good_tensors() | {"b.weight": made}
-    pieces = MANIFEST.iter_chunks_lazily(tensors.__getitem__)
-    written = [next(pieces), next(pieces)]
+    tensors = good_tensors() | {"b.weight": tensor}
+    chunks = MANIFEST.iter_chunks_lazily(tensors.__getitem__)
+    written = [next(chunks), next(chunks)]
     with pytest.raises(error):
-        next(pieces)
+        next(chunks)
     assert b"".join(written) == MANIFEST.encode(good_tensors())[:-12]
 
 
@@ -141,15 +141,15 @@ BREAKS = [
 ]
 
 
-@pytest.mark.parametrize(("damage", "error", "words"), BREAKS)
+@pytest.mark.parametrize(("damage", "error", "expected"), BREAKS)
 def test_tensors_that_break_the_manifest_are_refused_on_both_ways(
-    damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapterError], words: str
+    damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapterError], expected: str
 ) -> None:
     tensors = good_tensors()
     damage(tensors)
-    with pytest.raises(error, match=words):
+    with pytest.raises(error, match=expected):
         MANIFEST.encode(tensors)
-    with pytest.raises(error, match=words):
+    with pytest.raises(error, match=expected):
         MANIFEST.decode(safetensors.numpy.save(tensors))
 
 

@@ -27,7 +27,7 @@ PARENT = lora_adapter(0)
 READER = TypeAdapter[AggregationRule](AggregationRule)
 
 
-def folded(
+def run_rule(
     adapters: list[dict[str, FloatArray]], parent: Tensors = PARENT, rule: str = "mean", **parameters: Any
 ) -> dict[str, FloatArray]:
     parsed = READER.validate_python({"rule": rule, "space": "updates"} | parameters)
@@ -35,13 +35,13 @@ def folded(
     return aggregate(parsed, contributions, parent=parent)
 
 
-def flat(tensors: Tensors) -> NDArray[np.float64]:
+def flatten_updates(tensors: Tensors) -> NDArray[np.float64]:
     """All updates of an adapter in one vector."""
     return np.concatenate([update.ravel() for update in updates(tensors).values()])
 
 
 def mean_update(adapters: list[dict[str, FloatArray]]) -> NDArray[np.float64]:
-    return np.mean([flat(each) for each in adapters], axis=0)
+    return np.mean([flatten_updates(each) for each in adapters], axis=0)
 
 
 def min_distance(target: NDArray[np.float64]) -> float:
@@ -60,11 +60,11 @@ def test_the_fold_is_nearly_as_near_to_the_mean_update_as_any_can_be(drift: floa
     adapters = [lora_adapter(seed, PARENT, drift) for seed in range(1, 7)]
     target = mean_update(adapters)
     contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
-    of_factors = aggregate(READER.validate_python({"rule": "mean"}), contributions, parent=PARENT)
+    factor_mean = aggregate(READER.validate_python({"rule": "mean"}), contributions, parent=PARENT)
     least = min_distance(target)
-    lost = np.linalg.norm(flat(folded(adapters)) - target) - least
+    lost = np.linalg.norm(flatten_updates(run_rule(adapters)) - target) - least
     assert lost <= 0.02 * least
-    assert lost <= 0.2 * (np.linalg.norm(flat(of_factors) - target) - least)
+    assert lost <= 0.2 * (np.linalg.norm(flatten_updates(factor_mean) - target) - least)
 
 
 @pytest.mark.parametrize(
@@ -74,13 +74,15 @@ def test_updates_that_fit_the_rank_together_are_folded_without_loss(ranks: tuple
     """One contribution, and networks of lower ranks, whose factors have nothing to do with one another."""
     adapters = [lora_adapter(seed, rank=rank) for seed, rank in enumerate(ranks, start=1)]
     expected = mean_update(adapters)
-    assert np.linalg.norm(flat(folded(adapters)) - expected) <= 1e-5 * np.linalg.norm(expected)
+    assert np.linalg.norm(flatten_updates(run_rule(adapters)) - expected) <= 1e-5 * np.linalg.norm(expected)
 
 
 def test_nothing_is_lost_for_a_parent_of_zeros() -> None:
     adapters = [lora_adapter(1)]
-    result = flat(folded(adapters, {name: np.zeros_like(tensor) for name, tensor in PARENT.items()}))
-    assert np.linalg.norm(result - flat(adapters[0])) <= 0.01 * np.linalg.norm(result)
+    result = flatten_updates(
+        run_rule(adapters, {name: np.zeros_like(tensor) for name, tensor in PARENT.items()})
+    )
+    assert np.linalg.norm(result - flatten_updates(adapters[0])) <= 0.01 * np.linalg.norm(result)
 
 
 def test_equal_updates_give_that_update_whatever_their_factors() -> None:
@@ -88,13 +90,13 @@ def test_equal_updates_give_that_update_whatever_their_factors() -> None:
     other = {
         name: tensor * np.float32(8.0 if ".lora_A." in name else 0.125) for name, tensor in adapter.items()
     }
-    result = flat(folded([adapter, other]))
-    assert np.linalg.norm(result - flat(adapter)) <= 1e-5 * np.linalg.norm(result)
+    result = flatten_updates(run_rule([adapter, other]))
+    assert np.linalg.norm(result - flatten_updates(adapter)) <= 1e-5 * np.linalg.norm(result)
 
 
 def test_before_anything_is_learnt_the_parents_rows_stay_and_can_learn() -> None:
     initial_adapter = {n: tensor * np.float32(".lora_A." in n) for n, tensor in PARENT.items()}
-    result = folded(
+    result = run_rule(
         [{n: t * np.float32(s) for n, t in initial_adapter.items()} for s in (1, 2)], initial_adapter
     )
     for name, tensor in result.items():
@@ -113,10 +115,10 @@ def test_float16_is_folded_as_exactly_as_it_can_be_kept() -> None:
         {name: tensor.astype(np.float16) for name, tensor in lora_adapter(seed, PARENT).items()}
         for seed in range(1, 4)
     ]
-    result = folded(adapters, {name: tensor.astype(np.float16) for name, tensor in PARENT.items()})
+    result = run_rule(adapters, {name: tensor.astype(np.float16) for name, tensor in PARENT.items()})
     assert {tensor.dtype for tensor in result.values()} == {np.dtype(np.float16)}
     target = mean_update(adapters)
-    assert np.linalg.norm(flat(result) - target) <= 1.02 * min_distance(target)
+    assert np.linalg.norm(flatten_updates(result) - target) <= 1.02 * min_distance(target)
 
 
 @pytest.mark.parametrize("rule", ["mean", "norm_clipped_mean", "krum", "geometric_median"])
@@ -129,11 +131,11 @@ def test_huge_numbers_end_no_round(rule: str) -> None:
     }
     honest = [lora_adapter(seed, PARENT) for seed in range(1, 5)]
     huge = {name: np.full_like(tensor, np.finfo(np.float32).max) for name, tensor in PARENT.items()}
-    result = folded([huge, *honest], rule=rule, **parameters.get(rule, {}))
+    result = run_rule([huge, *honest], rule=rule, **parameters.get(rule, {}))
     assert all(np.isfinite(tensor).all() for tensor in result.values())
     if rule != "mean":
-        assert np.linalg.norm(flat(result) - flat(PARENT)) < 2 * max(
-            np.linalg.norm(flat(each) - flat(PARENT)) for each in honest
+        assert np.linalg.norm(flatten_updates(result) - flatten_updates(PARENT)) < 2 * max(
+            np.linalg.norm(flatten_updates(each) - flatten_updates(PARENT)) for each in honest
         )
 
 
@@ -143,12 +145,12 @@ def test_what_is_not_finite_is_refused(name: str, bad: float) -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in (1, 2)]
     adapters[1][name][1, 2] = bad
     with pytest.raises(NonFiniteError):
-        folded(adapters)
+        run_rule(adapters)
 
 
 def test_lengths_and_distances_are_those_of_the_updates() -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in range(1, 6)]
-    points = np.stack([flat(each) - flat(PARENT) for each in adapters])
+    points = np.stack([flatten_updates(each) - flatten_updates(PARENT) for each in adapters])
     found = inner_products.update_gram_matrix(adapters, PARENT)
     np.testing.assert_allclose(found, points @ points.T, atol=1e-5 * float((points**2).sum(axis=1).max()))
 
@@ -158,18 +160,20 @@ def test_krum_looks_at_updates_and_not_at_factors() -> None:
     near = [lora_adapter(seed, PARENT, 0.05) for seed in range(1, 4)]
     turned = [{name: -tensor for name, tensor in each.items()} for each in near]
     far = [lora_adapter(seed, PARENT, 0.4) for seed in range(4, 7)]
-    result = flat(folded([*far, near[0], turned[1], near[2]], rule="krum", byzantine=1))
-    assert min(np.linalg.norm(result - flat(each)) for each in near) <= 1e-5 * np.linalg.norm(result)
+    result = flatten_updates(run_rule([*far, near[0], turned[1], near[2]], rule="krum", byzantine=1))
+    assert min(np.linalg.norm(result - flatten_updates(each)) for each in near) <= 1e-5 * np.linalg.norm(
+        result
+    )
 
 
 def test_clipped_updates_are_no_longer_than_the_bound() -> None:
     adapters = [lora_adapter(seed, PARENT, 1.0) for seed in range(1, 4)]
-    changes = [flat(each) - flat(PARENT) for each in adapters]
-    bound = min(float(np.linalg.norm(change)) for change in changes) / 2
-    result = folded(adapters, rule="norm_clipped_mean", max_norm_millionths=int(bound * 1e6))
-    clipped = [change * bound / np.linalg.norm(change) for change in changes]
-    target = flat(PARENT) + np.mean(clipped, axis=0)
-    assert np.linalg.norm(flat(result) - target) <= 1.05 * min_distance(target)
+    changes = [flatten_updates(each) - flatten_updates(PARENT) for each in adapters]
+    limit = min(float(np.linalg.norm(change)) for change in changes) / 2
+    result = run_rule(adapters, rule="norm_clipped_mean", max_norm_millionths=int(limit * 1e6))
+    clipped = [change * limit / np.linalg.norm(change) for change in changes]
+    target = flatten_updates(PARENT) + np.mean(clipped, axis=0)
+    assert np.linalg.norm(flatten_updates(result) - target) <= 1.05 * min_distance(target)
 
 
 def test_products_are_exact_at_the_limit() -> None:
@@ -187,18 +191,20 @@ def test_products_are_exact_at_the_limit() -> None:
 def test_an_adapter_of_another_rank_is_brought_to_the_tasks(rank: int) -> None:
     """Of more rows nothing is lost either where their update needs no more than the task's."""
     random = np.random.default_rng(2)
-    made: dict[str, FloatArray] = {}
+    adapter_tensors: dict[str, FloatArray] = {}
     for name, tensor in lora_adapter(1, PARENT).items():
         if rank <= RANK:
-            made[name] = tensor[:rank] if ".lora_A." in name else tensor[:, :rank]
+            adapter_tensors[name] = tensor[:rank] if ".lora_A." in name else tensor[:, :rank]
         elif ".lora_A." in name:
             mixed = random.standard_normal((rank, RANK)) @ tensor
-            made[name] = mixed.astype(np.float32)
+            adapter_tensors[name] = mixed.astype(np.float32)
         else:
-            made[name] = random.standard_normal((tensor.shape[0], rank)).astype(np.float32)
-    brought = match_parent_rank(PARENT, made)
+            adapter_tensors[name] = random.standard_normal((tensor.shape[0], rank)).astype(np.float32)
+    brought = match_parent_rank(PARENT, adapter_tensors)
     Manifest.from_tensors(PARENT).check(brought)
-    assert np.linalg.norm(flat(brought) - flat(made)) <= 1e-5 * np.linalg.norm(flat(made))
+    assert np.linalg.norm(
+        flatten_updates(brought) - flatten_updates(adapter_tensors)
+    ) <= 1e-5 * np.linalg.norm(flatten_updates(adapter_tensors))
 
 
 def test_what_is_no_adapter_of_the_task_comes_back_as_it_is() -> None:
@@ -236,7 +242,7 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
 
 
 @pytest.mark.parametrize(
-    ("parts", "words"),
+    ("parts", "expected"),
     [
         ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "not dora"),
         ({"adapter": {"method": "ia3"}}, "not ia3"),
@@ -245,9 +251,9 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
     ],
 )
-def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], words: str) -> None:
+def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], expected: str) -> None:
     parts = {"aggregation": {"rule": "mean", "space": "updates"}} | parts
-    with pytest.raises(InvalidTaskSpecError, match=words):
+    with pytest.raises(InvalidTaskSpecError, match=expected):
         task_spec(Manifest.from_tensors(PARENT), **parts)
 
 

@@ -68,32 +68,32 @@ KERNELS = {"all": "Prescott", "all but the first": "Sandybridge", "none": ""}
 """OpenBLAS's kernels: with neither wide registers nor fused operations, without the latter, and the best."""
 
 
-def numbers(seed: str, shapes: dict[str, Any] = SHAPES) -> Tensors:
+def make_adapter(seed: str, shapes: dict[str, Any] = SHAPES) -> Tensors:
     """An adapter of numbers over many orders of magnitude, from a hash: the same everywhere."""
     tensors = {}
     for name, (shape, dtype) in shapes.items():
         size = int(np.prod(shape))
         blocks = range(-(-size * 4 // 32))
         stream = b"".join(sha256(f"{seed}/{name}/{block}".encode()).digest() for block in blocks)
-        words = np.frombuffer(stream, dtype="<i4", count=size)
+        integers = np.frombuffer(stream, dtype="<i4", count=size)
         # Whole numbers times powers of two: exact, however it is computed.
-        values = np.ldexp((words >> 8).astype(np.float64), -24 - (words & 15))
+        values = np.ldexp((integers >> 8).astype(np.float64), -24 - (integers & 15))
         tensors[name] = values.astype(dtype).reshape(shape)
     return tensors
 
 
 def digests() -> dict[str, str]:
     """What each rule and each optimiser makes of the same seven adapters."""
-    parent = numbers("parent")
+    parent = make_adapter("parent")
     contributions = [
-        Contribution(f"0x{n + 1:040x}", f"digest {n}", numbers(f"node {n}"), 1000 * n) for n in range(7)
+        Contribution(f"0x{n + 1:040x}", f"digest {n}", make_adapter(f"node {n}"), 1000 * n) for n in range(7)
     ]
-    made: dict[str, Tensors] = {}
+    results: dict[str, Tensors] = {}
     for rule in RULES:
         parsed = READER.validate_python(rule)
-        made[rule["rule"]] = aggregate(parsed, contributions, parent=parent)
+        results[rule["rule"]] = aggregate(parsed, contributions, parent=parent)
     factors = [
-        replace(contribution, tensors=numbers(f"node {n}", FACTORS))
+        replace(contribution, tensors=make_adapter(f"node {n}", FACTORS))
         for n, contribution in enumerate(contributions)
     ]
     for rule in RULES:
@@ -101,15 +101,17 @@ def digests() -> dict[str, str]:
             parsed = TypeAdapter[AggregationRule](AggregationRule).validate_python(
                 rule | {"space": "updates"}
             )
-            made[f"{rule['rule']} of updates"] = aggregate(parsed, factors, parent=numbers("parent", FACTORS))
-    before = {name: tensor.astype(np.float32) for name, tensor in numbers("momentum").items()}
+            results[f"{rule['rule']} of updates"] = aggregate(
+                parsed, factors, parent=make_adapter("parent", FACTORS)
+            )
+    before = {name: tensor.astype(np.float32) for name, tensor in make_adapter("momentum").items()}
     for optimiser in (Momentum(name="momentum", **SETTINGS), Nesterov(name="nesterov", **SETTINGS)):
-        momentum = new_momentum(optimiser, parent, made["mean"], before)
-        made[f"{optimiser.name}'s momentum"] = momentum
-        made[optimiser.name] = step(optimiser, parent, made["mean"], momentum)
+        momentum = new_momentum(optimiser, parent, results["mean"], before)
+        results[f"{optimiser.name}'s momentum"] = momentum
+        results[optimiser.name] = step(optimiser, parent, results["mean"], momentum)
     return {
         name: sha256(b"".join(tensors[key].tobytes() for key in sorted(tensors))).hexdigest()
-        for name, tensors in made.items()
+        for name, tensors in results.items()
     }
 
 
@@ -119,7 +121,7 @@ def let_blas_start_threads() -> None:
         setattr(module, "single_threaded_blas", contextlib.nullcontext)  # noqa: B010 # mypy knows no such name
 
 
-def every_dispatch() -> str:
+def available_simd_extensions() -> str:
     """The vector extensions for which this NumPy has code that this processor would run."""
     from numpy._core import _multiarray_umath as umath
 
@@ -135,7 +137,7 @@ def test_this_process_gets_the_committed_digests() -> None:
     [("all", "1"), ("all but the first", "2"), ("none", "7")],
 )
 def test_vector_units_and_threads_change_nothing(disabled: str, threads: str) -> None:
-    dispatch = every_dispatch()
+    dispatch = available_simd_extensions()
     features = {"all": dispatch, "all but the first": dispatch.partition(" ")[2], "none": ""}[disabled]
     environment = os.environ | {"OPENBLAS_NUM_THREADS": threads, "OMP_NUM_THREADS": threads}
     if KERNELS[disabled]:

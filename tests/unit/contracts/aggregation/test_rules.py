@@ -34,7 +34,7 @@ ALL_RULES: dict[str, dict[str, Any]] = {
 }
 
 
-def run(name: str, values: list[Any], dtype: str = "float32", **changes: Any) -> FloatArray:
+def run_rule(name: str, values: list[Any], dtype: str = "float32", **changes: Any) -> FloatArray:
     """The rule over one tensor; ``values`` has one array of numbers for each contribution."""
     weights = changes.pop("by_weight", [1] * len(values))
     parent = {"w": np.array(changes.pop("parent", np.zeros(np.shape(values[0]))), dtype=dtype)}
@@ -51,7 +51,7 @@ def run(name: str, values: list[Any], dtype: str = "float32", **changes: Any) ->
 @pytest.mark.parametrize("name", ALL_RULES)
 def test_every_rule_takes_from_one_to_sixteen(name: str, dtype: str, count: int) -> None:
     values = [[n * 0.25 - 1, 1.0, -n] for n in range(count)]
-    result = run(name, values, dtype)
+    result = run_rule(name, values, dtype)
     assert result.dtype == np.dtype(dtype)
     low, high = np.min([*values, [0.0] * 3], axis=0), np.max([*values, [0.0] * 3], axis=0)
     assert (low <= result).all()
@@ -59,23 +59,23 @@ def test_every_rule_takes_from_one_to_sixteen(name: str, dtype: str, count: int)
 
 
 def test_with_too_few_the_trimmed_mean_trims_as_many_as_leave_one() -> None:
-    assert run("trimmed_mean", [[5.0]], trim=7)[0] == 5
-    assert run("trimmed_mean", [[5.0], [7.0]], trim=7)[0] == 6
-    assert run("trimmed_mean", [[5.0], [100.0], [7.0]], trim=7)[0] == 7
-    assert run("trimmed_mean", [[5.0], [100.0], [7.0], [-100.0]], trim=7)[0] == 6
+    assert run_rule("trimmed_mean", [[5.0]], trim=7)[0] == 5
+    assert run_rule("trimmed_mean", [[5.0], [7.0]], trim=7)[0] == 6
+    assert run_rule("trimmed_mean", [[5.0], [100.0], [7.0]], trim=7)[0] == 7
+    assert run_rule("trimmed_mean", [[5.0], [100.0], [7.0], [-100.0]], trim=7)[0] == 6
 
 
 def test_with_too_few_krum_takes_the_nearest_neighbour_and_ties_go_to_the_first_node() -> None:
-    assert run("krum", [[5.0]], byzantine=6)[0] == 5
-    assert run("krum", [[5.0], [7.0]], byzantine=6)[0] == 5
-    assert run("krum", [[-50.0], [7.0], [8.0]], byzantine=6)[0] == 7
+    assert run_rule("krum", [[5.0]], byzantine=6)[0] == 5
+    assert run_rule("krum", [[5.0], [7.0]], byzantine=6)[0] == 5
+    assert run_rule("krum", [[-50.0], [7.0], [8.0]], byzantine=6)[0] == 7
 
 
 def test_with_too_few_multi_krum_keeps_what_leaves_the_byzantine_out() -> None:
     values = [[1.0], [2.0], [900.0]]
-    assert run("multi_krum", values, byzantine=1, keep=8)[0] == 1.5
-    assert run("multi_krum", values, byzantine=2, keep=8)[0] == 1
-    assert run("multi_krum", values[:1], byzantine=6, keep=1)[0] == 1
+    assert run_rule("multi_krum", values, byzantine=1, keep=8)[0] == 1.5
+    assert run_rule("multi_krum", values, byzantine=2, keep=8)[0] == 1
+    assert run_rule("multi_krum", values[:1], byzantine=6, keep=1)[0] == 1
 
 
 @pytest.mark.parametrize(
@@ -87,19 +87,19 @@ def test_robust_rules_stay_with_the_honest_however_far_the_attackers_go(name: st
     honest = [random.normal(1.0, 0.1, 50) for _ in range(8)]
     attackers = [np.full(50, scale), np.full(50, scale)]
     changes = {"byzantine": 2} if "krum" in name else {}
-    result = run(name, [attackers[0], *honest, attackers[1]], **changes)
+    result = run_rule(name, [attackers[0], *honest, attackers[1]], **changes)
     assert float(np.abs(result - np.mean(honest, axis=0)).max()) < 0.3
 
 
 def test_the_geometric_median_is_where_three_sides_pull_equally() -> None:
-    corner = run("geometric_median", [[0.0, 0.0], [1.0, 0.0], [0.5, 0.75**0.5]], iterations=64)
+    corner = run_rule("geometric_median", [[0.0, 0.0], [1.0, 0.0], [0.5, 0.75**0.5]], iterations=64)
     np.testing.assert_allclose(corner, [0.5, 0.75**0.5 / 3], atol=1e-6)
-    on_a_line = run("geometric_median", [[0.0], [1.0], [10.0]], iterations=64)
+    on_a_line = run_rule("geometric_median", [[0.0], [1.0], [10.0]], iterations=64)
     assert abs(float(on_a_line[0]) - 1.0) < 1e-3
 
 
 def test_updates_are_clipped_from_the_parent_on() -> None:
-    result = run(
+    result = run_rule(
         "norm_clipped_mean", [[1.0, 1.0], [4.0, 5.0]], parent=[1.0, 1.0], max_norm_millionths=2_500_000
     )
     np.testing.assert_array_equal(result, np.array([1.75, 2.0], dtype=np.float32))
@@ -111,9 +111,9 @@ def test_weights_weigh_and_all_zero_means_equal(name: str) -> None:
     values = [[0.0], [1.0]]
     if name == "multi_krum":
         changes = {"byzantine": 0}
-    assert run(name, values, by_weight=[0, 5], **changes)[0] == 1
-    assert run(name, values, by_weight=[0, 0], **changes)[0] == 0.5
-    assert run(name, values, by_weight=[2**29 - 1, 0], **changes)[0] == 0
+    assert run_rule(name, values, by_weight=[0, 5], **changes)[0] == 1
+    assert run_rule(name, values, by_weight=[0, 0], **changes)[0] == 0.5
+    assert run_rule(name, values, by_weight=[2**29 - 1, 0], **changes)[0] == 0
 
 
 def test_of_copies_the_least_weight_counts() -> None:
@@ -130,7 +130,7 @@ def test_of_copies_the_least_weight_counts() -> None:
 @pytest.mark.parametrize("weight", [-1, 2**29])
 def test_a_weight_out_of_range_is_refused(weight: int) -> None:
     with pytest.raises(ValueError, match="weight"):
-        run("weighted_mean", [[1.0]], by_weight=[weight])
+        run_rule("weighted_mean", [[1.0]], by_weight=[weight])
 
 
 ZEROS = [[-0.0, -0.0, 0.0, 0.0], [-0.0, 0.0, -0.0, 0.0], [-0.0, -0.0, -0.0, 0.0]]
@@ -140,7 +140,7 @@ ZEROS = [[-0.0, -0.0, 0.0, 0.0], [-0.0, 0.0, -0.0, 0.0], [-0.0, -0.0, -0.0, 0.0]
 @pytest.mark.parametrize("name", ALL_RULES)
 def test_no_result_shows_which_zero_a_minimum_took(name: str, count: int) -> None:
     results = {
-        run(name, [np.roll(row, turn) for row in ZEROS[:count]], parent=[-0.0] * 4).tobytes()
+        run_rule(name, [np.roll(row, turn) for row in ZEROS[:count]], parent=[-0.0] * 4).tobytes()
         for turn in range(4)
     }
     assert results == {np.zeros(4, dtype=np.float32).tobytes()}
@@ -151,7 +151,7 @@ def test_the_other_choice_of_zeros_gives_the_same_bytes(name: str, monkeypatch: 
     """np.minimum(−0, +0) may be either: take the other one and see that nothing changes."""
     random = np.random.default_rng(3)
     values = list(random.choice([-1.0, -0.0, 0.0, 1.0], size=(6, 500)))
-    usual = run(name, values).tobytes()
+    usual = run_rule(name, values).tobytes()
     minimum, maximum = np.minimum, np.maximum
 
     def other_minimum(a: FloatArray, b: FloatArray, out: FloatArray) -> None:
@@ -162,7 +162,7 @@ def test_the_other_choice_of_zeros_gives_the_same_bytes(name: str, monkeypatch: 
 
     monkeypatch.setattr(np, "minimum", other_minimum)
     monkeypatch.setattr(np, "maximum", other_maximum)
-    assert run(name, values).tobytes() == usual
+    assert run_rule(name, values).tobytes() == usual
 
 
 @pytest.mark.parametrize("name", ALL_RULES)
@@ -172,13 +172,13 @@ def test_the_largest_and_the_smallest_numbers_come_through(name: str, dtype: str
     largest, least = float(limits.max), float(limits.smallest_subnormal)
     changes = {"max_norm_millionths": 10**12} if name == "norm_clipped_mean" else {}
     edge = [largest, -largest, least, -least]
-    result = run(name, [edge] * 16, dtype, parent=edge, **changes)
+    result = run_rule(name, [edge] * 16, dtype, parent=edge, **changes)
     np.testing.assert_array_equal(result, np.array(edge, dtype=dtype))
 
 
 def test_half_of_the_least_number_becomes_a_zero_without_a_sign() -> None:
     for name in ("mean", "coordinate_median", "trimmed_mean", "geometric_median"):
-        result = run(name, [[-1e-45], [0.0]])
+        result = run_rule(name, [[-1e-45], [0.0]])
         assert result.tobytes() == np.zeros(1, dtype=np.float32).tobytes()
 
 
@@ -198,7 +198,7 @@ def test_what_is_not_finite_is_refused_wherever_it_is(name: str, place: int, bad
     values = [[1.0, 2.0], [3.0, 1.0], [2.0, 0.0], [5.0, 1.5], [0.0, 0.5]]
     values[place][1] = bad
     with pytest.raises(NonFiniteError):
-        run(name, values)
+        run_rule(name, values)
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,7 @@ def test_contributions_of_another_form_are_refused(tensors: Any, error: type[Exc
 @pytest.mark.parametrize("name", ALL_RULES)
 @pytest.mark.parametrize("shape", [(), (0,), (3, 0), (1,)])
 def test_odd_shapes_that_no_manifest_has_do_no_harm(name: str, shape: tuple[int, ...]) -> None:
-    result = run(name, [np.full(shape, 2.0)] * 3, parent=np.full(shape, 2.0))
+    result = run_rule(name, [np.full(shape, 2.0)] * 3, parent=np.full(shape, 2.0))
     assert result.shape == shape
     assert (result == 2).all()
 
@@ -232,7 +232,7 @@ def test_odd_shapes_that_no_manifest_has_do_no_harm(name: str, shape: tuple[int,
 def test_memory_layout_does_not_matter(name: str) -> None:
     random = np.random.default_rng(5)
     values = list(random.normal(size=(5, 210, 220)))
-    expected = run(name, values).tobytes()
+    expected = run_rule(name, values).tobytes()
     contributions = [
         Contribution(f"0x{n + 1:040x}", f"digest {n}", {"w": np.asfortranarray(value, dtype=np.float32)})
         for n, value in enumerate(values)
@@ -251,14 +251,14 @@ def test_flushed_subnormals_are_noticed() -> None:
     torch.set_flush_denormal(True)
     try:
         with pytest.raises(FloatingPointModeError):
-            run("mean", [[1.0]])
+            run_rule("mean", [[1.0]])
     finally:
         torch.set_flush_denormal(False)
-    assert run("mean", [[1e-45]])[0] > 0
+    assert run_rule("mean", [[1e-45]])[0] > 0
 
 
 @pytest.mark.parametrize(
-    ("rule", "words"),
+    ("rule", "expected"),
     [
         ({"rule": "trimmed_mean", "trim": 8}, "less than or equal to 7"),
         ({"rule": "trimmed_mean"}, "required"),
@@ -273,8 +273,8 @@ def test_flushed_subnormals_are_noticed() -> None:
         ("mean", "object"),
     ],
 )
-def test_parameters_that_no_round_can_meet_are_refused(rule: Any, words: str) -> None:
-    with pytest.raises(ValidationError, match=words):
+def test_parameters_that_no_round_can_meet_are_refused(rule: Any, expected: str) -> None:
+    with pytest.raises(ValidationError, match=expected):
         RULES.validate_python(rule)
 
 

@@ -10,7 +10,7 @@ from tests.unit.contracts.audit.test_log import ENTRY, rows
 SENDER = "0x" + "c0" * 20
 
 
-def epochs_of(log: list[AuditRow], *ends: int) -> tuple[AnchoredEpoch, ...]:
+def make_epochs(log: list[AuditRow], *ends: int) -> tuple[AnchoredEpoch, ...]:
     """The log as it was anchored, in epochs that end with these rows."""
     found: list[AnchoredEpoch] = []
     for end in ends:
@@ -19,12 +19,14 @@ def epochs_of(log: list[AuditRow], *ends: int) -> tuple[AnchoredEpoch, ...]:
     return tuple(found)
 
 
-def said(log: list[AuditRow], epochs: tuple[AnchoredEpoch, ...] = ()) -> list[tuple[str, int, int]]:
+def summarize_findings(
+    log: list[AuditRow], epochs: tuple[AnchoredEpoch, ...] = ()
+) -> list[tuple[str, int, int]]:
     """What is found, without the sentences."""
     return [(each.kind, each.first, each.last) for each in check_log(log, epochs)]
 
 
-def rewritten(log: list[AuditRow], start: int) -> list[AuditRow]:
+def rewrite_log(log: list[AuditRow], start: int) -> list[AuditRow]:
     """The log with another row in a place, and every hash behind it made anew."""
     forged = log[: start - 1]
     for old in log[start - 1 :]:
@@ -35,11 +37,17 @@ def rewritten(log: list[AuditRow], start: int) -> list[AuditRow]:
 
 
 LOG = rows(9)
-EPOCHS = epochs_of(LOG, 3, 7)
+EPOCHS = make_epochs(LOG, 3, 7)
 
 
 def test_a_log_as_it_was_written_is_fine() -> None:
-    assert said(LOG) == said(LOG, EPOCHS) == said([]) == said(LOG[:1]) == []
+    assert (
+        summarize_findings(LOG)
+        == summarize_findings(LOG, EPOCHS)
+        == summarize_findings([])
+        == summarize_findings(LOG[:1])
+        == []
+    )
 
 
 @pytest.mark.parametrize("name", sorted(set(AuditRow.model_fields) - {"hash", "previous_hash", "number"}))
@@ -48,78 +56,78 @@ def test_an_edited_field_is_found_in_its_row(name: str) -> None:
         name, "0x" + "ab" * 32
     )
     log = [*LOG[:4], LOG[4].model_copy(update={name: value}), *LOG[5:]]
-    assert said(log) == [("edited", 5, 5)]
+    assert summarize_findings(log) == [("edited", 5, 5)]
 
 
 def test_a_row_that_was_edited_with_its_hash_is_found_by_the_next_one() -> None:
     edited = LOG[4].model_copy(update={"principal": "nobody"})
     edited = edited.model_copy(update={"hash": edited.computed_hash()})
     log = [*LOG[:4], edited, *LOG[5:]]
-    assert said(log) == [("replaced", 5, 5)]
-    assert said(log, EPOCHS) == [("rewritten", 4, 7), ("replaced", 5, 5)]
+    assert summarize_findings(log) == [("replaced", 5, 5)]
+    assert summarize_findings(log, EPOCHS) == [("rewritten", 4, 7), ("replaced", 5, 5)]
 
 
 @pytest.mark.parametrize("dropped", [1, 2, 5, 8])
 def test_a_dropped_row_is_named(dropped: int) -> None:
     log = [row for row in LOG if row.number != dropped]
-    assert ("dropped", dropped, dropped) in said(log)
+    assert ("dropped", dropped, dropped) in summarize_findings(log)
 
 
 def test_dropped_rows_in_a_row_are_named_together() -> None:
-    assert said([*LOG[:2], *LOG[5:]], EPOCHS) == [("dropped", 3, 5)]
+    assert summarize_findings([*LOG[:2], *LOG[5:]], EPOCHS) == [("dropped", 3, 5)]
 
 
 def test_a_gap_that_was_closed_by_new_numbers_is_found() -> None:
     log = [*LOG[:4], *(row.model_copy(update={"number": row.number - 1}) for row in LOG[5:])]
-    assert [each for each in said(log) if each[1] == 5] == [("edited", 5, 5)]
+    assert [each for each in summarize_findings(log) if each[1] == 5] == [("edited", 5, 5)]
 
 
 def test_the_end_may_only_be_cut_off_where_nothing_is_anchored() -> None:
-    assert said(LOG[:7], EPOCHS) == []
-    assert said(LOG[:6], EPOCHS) == [("dropped", 7, 7)]
-    assert said([], EPOCHS) == [("dropped", 1, 7)]
-    assert said(LOG[:6]) == []  # only the chain knows
+    assert summarize_findings(LOG[:7], EPOCHS) == []
+    assert summarize_findings(LOG[:6], EPOCHS) == [("dropped", 7, 7)]
+    assert summarize_findings([], EPOCHS) == [("dropped", 1, 7)]
+    assert summarize_findings(LOG[:6]) == []  # only the chain knows
 
 
 def test_an_inserted_row_is_named() -> None:
     again = LOG[4].model_copy(update={"principal": "nobody"})
     again = again.model_copy(update={"hash": again.computed_hash()})
-    assert ("inserted", 5, 5) in said([*LOG[:5], again, *LOG[5:]])
-    assert ("inserted", 5, 5) in said([*LOG[:5], LOG[4], *LOG[5:]])
+    assert ("inserted", 5, 5) in summarize_findings([*LOG[:5], again, *LOG[5:]])
+    assert ("inserted", 5, 5) in summarize_findings([*LOG[:5], LOG[4], *LOG[5:]])
 
 
 def test_rows_in_another_order_are_named() -> None:
     log = [*LOG[:3], LOG[4], LOG[3], *LOG[5:]]
-    assert said(log) == [("reordered", 4, 5)]
+    assert summarize_findings(log) == [("reordered", 4, 5)]
     swapped = [
         *LOG[:3],
         LOG[4].model_copy(update={"number": 4}),
         LOG[3].model_copy(update={"number": 5}),
         *LOG[5:],
     ]
-    assert {("edited", 4, 4), ("edited", 5, 5)} <= set(said(swapped))
+    assert {("edited", 4, 4), ("edited", 5, 5)} <= set(summarize_findings(swapped))
 
 
 @pytest.mark.parametrize("start", range(1, 10))
 def test_a_log_that_was_written_anew_does_not_fit_the_chain(start: int) -> None:
-    log = rewritten(LOG, start)
-    assert said(log) == []
+    log = rewrite_log(LOG, start)
+    assert summarize_findings(log) == []
     expected = [epoch for epoch in EPOCHS if start <= epoch.last]
-    assert said(log, EPOCHS) == [("rewritten", epoch.first, epoch.last) for epoch in expected]
+    assert summarize_findings(log, EPOCHS) == [("rewritten", epoch.first, epoch.last) for epoch in expected]
 
 
 def test_a_beginning_that_follows_something_is_no_beginning() -> None:
     forged = AuditRow.after(LOG[0], ENTRY).model_copy(update={"number": 1})
     forged = forged.model_copy(update={"hash": forged.computed_hash()})
     assert forged.previous_hash != ZERO_DIGEST
-    assert said([forged]) == [("replaced", 1, 1)]
+    assert summarize_findings([forged]) == [("replaced", 1, 1)]
 
 
 def test_rows_that_no_epoch_covers_are_named() -> None:
-    assert said(LOG, EPOCHS[1:]) == [("unanchored", 1, 3)]
+    assert summarize_findings(LOG, EPOCHS[1:]) == [("unanchored", 1, 3)]
 
 
-def restored(kept: int, goes_on_at: int, **changes: object) -> list[AuditRow]:
+def make_restored_log(kept: int, goes_on_at: int, **changes: object) -> list[AuditRow]:
     """The first rows of the log, and behind them the row of a restore."""
     facts = {"operation": "restore", "role": "host", "reason": Gap(kept + 1, goes_on_at - 1).reason}
     before = LOG[kept - 1].model_copy(update={"number": goes_on_at - 1})
@@ -127,11 +135,11 @@ def restored(kept: int, goes_on_at: int, **changes: object) -> list[AuditRow]:
 
 
 def test_a_gap_passes_only_where_a_restore_says_so_and_an_epoch_ends() -> None:
-    assert said(restored(4, 8), EPOCHS) == []
-    assert recorded_gaps(restored(4, 8), EPOCHS) == (Gap(5, 7),)
+    assert summarize_findings(make_restored_log(4, 8), EPOCHS) == []
+    assert recorded_gaps(make_restored_log(4, 8), EPOCHS) == (Gap(5, 7),)
     for changes in ({"role": "admin"}, {"operation": "other"}, {"reason": "row 7 is lost"}):
-        assert said(restored(4, 8, **changes), EPOCHS) == [("dropped", 5, 7)]
-    assert ("dropped", 5, 6) in said(restored(4, 7), EPOCHS)
-    log = restored(4, 8)
-    assert said([*log[:3], log[-1]], EPOCHS) == [("dropped", 4, 7)]
-    assert said([*rewritten(LOG, 4)[:4], log[-1]], EPOCHS) == [("dropped", 5, 7)]
+        assert summarize_findings(make_restored_log(4, 8, **changes), EPOCHS) == [("dropped", 5, 7)]
+    assert ("dropped", 5, 6) in summarize_findings(make_restored_log(4, 7), EPOCHS)
+    log = make_restored_log(4, 8)
+    assert summarize_findings([*log[:3], log[-1]], EPOCHS) == [("dropped", 4, 7)]
+    assert summarize_findings([*rewrite_log(LOG, 4)[:4], log[-1]], EPOCHS) == [("dropped", 5, 7)]

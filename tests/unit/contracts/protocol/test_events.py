@@ -17,7 +17,7 @@ def test_no_event_is_missing_from_the_union() -> None:
     assert {event for events in EVENTS.values() for event in events} == set(get_args(Event))
 
 
-def log_of(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tuple[list[bytes], bytes]:
+def make_log(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tuple[list[bytes], bytes]:
     """A log as the contract would emit it."""
     inputs = next(entry["inputs"] for entry in abi.load(contract).abi if entry.get("name") == name)
     signature = f"{name}({','.join(abi_type(each) for each in inputs)})"
@@ -27,7 +27,7 @@ def log_of(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tup
     return [keccak(text=signature), *topics], data
 
 
-PHASE_CHANGED = log_of(
+PHASE_CHANGED = make_log(
     "Rounds",
     "PhaseChanged",
     {"task": 7, "round": 2, "phase": 4, "context": b"\x0c" * 16, "deadline": 1_800_000_000},
@@ -41,7 +41,7 @@ def test_indexed_and_plain_values_become_fields() -> None:
         7, 2, Phase.COMMITTING, "0x" + "0c" * 16, 1_800_000_000
     )
     first, second = "0x" + "aB" * 20, "0x" + "11" * 20
-    topics, data = log_of(
+    topics, data = make_log(
         "Rounds",
         "Drawn",
         {
@@ -69,7 +69,7 @@ def test_other_logs_are_none_of_ours() -> None:
 def test_a_log_that_does_not_fit_is_refused() -> None:
     decoder = EventDecoder(DEPLOYMENT)
     topics, data = PHASE_CHANGED
-    unknown_phase = log_of(
+    unknown_phase = make_log(
         "Rounds", "PhaseChanged", {"task": 7, "round": 2, "phase": 77, "context": b"", "deadline": 1}
     )
     for bad_topics, bad_data in ((topics[:-1], data), (topics, data[:-1]), (topics, b""), unknown_phase):

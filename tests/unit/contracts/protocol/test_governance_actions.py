@@ -34,7 +34,7 @@ EXAMPLES = (
 every_action = pytest.mark.parametrize("call", EXAMPLES, ids=lambda call: call.kind)
 
 
-def drafted(call: GovernanceCall = EXAMPLES[0]) -> GovernanceAction:
+def draft_action(call: GovernanceCall = EXAMPLES[0]) -> GovernanceAction:
     return GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=EXPIRY_UNIX_S)
 
 
@@ -56,7 +56,7 @@ def test_the_call_is_the_abis_and_reads_back(call: GovernanceCall) -> None:
 
 @every_action
 def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call: GovernanceCall) -> None:
-    file = GovernanceActionFile(action=drafted(call)).signed(KEY)
+    file = GovernanceActionFile(action=draft_action(call)).signed(KEY)
     typed_data = json.loads(json.dumps(file.action.typed_data()), parse_int=lambda text: int(float(text)))
     signed = Account.sign_message(encode_typed_data(full_message=typed_data), KEY)
     assert file.signatures == {derive_address(KEY): "0x" + bytes(signed.signature).hex()}
@@ -65,7 +65,7 @@ def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call
 
 @every_action
 def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: GovernanceCall) -> None:
-    action = drafted(call)
+    action = draft_action(call)
     changes = [{name: another(value)} for name, value in action if name != "call"]
     for name, value in call:
         if name != "kind":
@@ -78,14 +78,14 @@ def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: Gover
 
 
 def test_the_same_action_can_be_ordered_twice() -> None:
-    assert drafted().digest != drafted().digest
+    assert draft_action().digest != draft_action().digest
 
 
 @pytest.mark.parametrize("change", [{"chain_id": 1}, {"council": address(9)}, {"target": DEPLOYMENT.tasks}])
 def test_an_order_for_other_contracts_is_refused(change: dict[str, object]) -> None:
-    drafted().require_for(DEPLOYMENT)
+    draft_action().require_for(DEPLOYMENT)
     with pytest.raises(InvalidGovernanceActionError, match="in this deployment it is"):
-        drafted().model_copy(update=change).require_for(DEPLOYMENT)
+        draft_action().model_copy(update=change).require_for(DEPLOYMENT)
 
 
 @pytest.mark.parametrize(
@@ -93,24 +93,24 @@ def test_an_order_for_other_contracts_is_refused(change: dict[str, object]) -> N
 )
 @pytest.mark.parametrize("treasury", [None, address(9)])
 def test_money_is_only_that_of_the_deployments_treasury(call: GovernanceCall, treasury: str | None) -> None:
-    action = drafted(call)
+    action = draft_action(call)
     with pytest.raises(InvalidGovernanceActionError, match=r"treasury|target"):
         action.require_for(DEPLOYMENT.model_copy(update={"treasury": treasury}))
 
 
 def test_an_order_is_current_for_thirty_days_up_to_its_expiry() -> None:
     earliest_unix_s = EXPIRY_UNIX_S - 30 * 86_400
-    drafted().require_current(EXPIRY_UNIX_S)
-    drafted().require_current(earliest_unix_s)
+    draft_action().require_current(EXPIRY_UNIX_S)
+    draft_action().require_current(earliest_unix_s)
     with pytest.raises(InvalidGovernanceActionError, match="expired at 2027-01-15"):
-        drafted().require_current(EXPIRY_UNIX_S + 1)
+        draft_action().require_current(EXPIRY_UNIX_S + 1)
     with pytest.raises(InvalidGovernanceActionError, match="more than 30 days"):
-        drafted().require_current(earliest_unix_s - 1)
+        draft_action().require_current(earliest_unix_s - 1)
 
 
 def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
     member, other = derive_address(KEY), derive_address(OTHER_KEY)
-    file = GovernanceActionFile(action=drafted()).signed(KEY)
+    file = GovernanceActionFile(action=draft_action()).signed(KEY)
     assert file.with_signature(member.lower(), file.signatures[member]) == file
     assert file.is_signed_by_key(member)
     assert not file.is_signed_by_key(other)
@@ -126,4 +126,4 @@ def test_a_file_holds_an_order_some_signatures_and_no_words(more: dict[str, obje
     with pytest.raises(
         InvalidGovernanceActionError, match=f"invalid governance action file: {next(iter(more))}"
     ):
-        GovernanceActionFile.parse(json.dumps({"action": drafted().model_dump()} | more))
+        GovernanceActionFile.parse(json.dumps({"action": draft_action().model_dump()} | more))

@@ -126,7 +126,7 @@ def test_the_seal_is_what_the_protocol_says() -> None:
 
 def test_the_commitment_is_what_the_protocol_says() -> None:
     scores = b"".join(score.to_bytes(32, "big", signed=True) for score in REVEAL.scores_micronats)
-    words = [
+    abi_words = [
         (1).to_bytes(32, "big"),
         (2).to_bytes(32, "big"),
         bytes.fromhex(CONTEXT[2:]) + bytes(16),
@@ -134,7 +134,7 @@ def test_the_commitment_is_what_the_protocol_says() -> None:
         keccak(scores),
         bytes.fromhex(REVEAL.salt[2:]),
     ]
-    assert REVEAL.commitment == "0x" + keccak(b"".join(words)).hex()
+    assert REVEAL.commitment == "0x" + keccak(b"".join(abi_words)).hex()
     assert REVEAL.commit() == Commit(
         node=NODE, task=1, round=2, context=CONTEXT, commitment=REVEAL.commitment
     )

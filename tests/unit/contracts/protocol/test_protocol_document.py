@@ -46,30 +46,31 @@ SPECS = [
 ]
 
 
-def blocks(language: str) -> list[str]:
+def code_blocks(language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)\n```$", PAGE, re.MULTILINE | re.DOTALL)
 
 
-def type_of(parameter: dict[str, Any]) -> str:
+def solidity_type(parameter: dict[str, Any]) -> str:
     named = re.fullmatch(r"(?:struct|enum) (.*)", parameter["internalType"])
     return named[1] if named else parameter["type"]
 
 
-def listed(parameters: list[dict[str, Any]]) -> str:
-    words = (
-        f"{type_of(each)}{' indexed' * each.get('indexed', False)} {each['name']}" for each in parameters
+def format_parameters(parameters: list[dict[str, Any]]) -> str:
+    parts = (
+        f"{solidity_type(each)}{' indexed' * each.get('indexed', False)} {each['name']}"
+        for each in parameters
     )
-    return f"({','.join(each.strip() for each in words)})"
+    return f"({','.join(each.strip() for each in parts)})"
 
 
 def structs(parameters: list[dict[str, Any]]) -> Iterator[str]:
     for each in parameters:
         if "components" in each:
-            yield type_of(each).removesuffix("[]") + listed(each["components"])
+            yield solidity_type(each).removesuffix("[]") + format_parameters(each["components"])
             yield from structs(each["components"])
 
 
-def lists() -> list[list[str]]:
+def listed_signatures() -> list[list[str]]:
     """The lines of the page's lists: orders, messages, events, views, types."""
     tail = "address target,bytes32 salt,uint64 expiry"
     ordered = [
@@ -82,9 +83,11 @@ def lists() -> list[list[str]]:
         for entry in abi.load(contract).abi:
             name, inputs = entry.get("name"), entry["inputs"]
             if entry["type"] == "event":
-                events.append(f"{contract} event {name}{listed(inputs)}")
+                events.append(f"{contract} event {name}{format_parameters(inputs)}")
             elif entry.get("stateMutability") in ("view", "pure"):
-                views.append(f"{contract} view {name}{listed(inputs)} returns {listed(entry['outputs'])}")
+                views.append(
+                    f"{contract} view {name}{format_parameters(inputs)} returns {format_parameters(entry['outputs'])}"
+                )
                 types += [f"struct {each}" for each in structs(entry["outputs"])]
             elif name != "createTask":
                 messages += [f"{contract} {name} {each}" for each in structs(inputs)]
@@ -92,7 +95,7 @@ def lists() -> list[list[str]]:
 
 
 def test_it_lists_every_order_message_event_view_and_struct() -> None:
-    for block, lines in zip(blocks("text"), lists(), strict=True):
+    for block, lines in zip(code_blocks("text"), listed_signatures(), strict=True):
         assert set(block.splitlines()) == set(lines)
 
 
@@ -123,7 +126,7 @@ def test_every_rule_is_tried() -> None:
 @pytest.mark.parametrize("written", SPECS, ids=lambda spec: "-".join(map(str, spec["aggregation"].values())))
 def test_its_python_makes_the_same_files_as_ours(written: dict[str, Any]) -> None:
     page: dict[str, Any] = {}
-    exec("\n".join(blocks("python")), page)
+    exec("\n".join(code_blocks("python")), page)
     tensors = adapter(0)
     parent = Parent(digest(0), b"", tensors, None)
     spec = TaskSpec.model_construct(

@@ -80,12 +80,12 @@ def test_the_effect_is_the_median_nearest_to_zero(scores: list[int | None], effe
 def test_a_standing_follows_from_the_scores_of_the_others(
     scores: list[int | None], standing: Standing, effect: int, votes_too: bool
 ) -> None:
-    said = dict(zip(NODES[1:], scores, strict=False)) | ({A: LIMIT} if votes_too else {})
-    reveals = {voter: [score] for voter, score in said.items() if score is not None}
-    assert settlement.tally([A], said, reveals, 10) == (ProposalTally(A, standing, effect),)
+    votes_by_node = dict(zip(NODES[1:], scores, strict=False)) | ({A: LIMIT} if votes_too else {})
+    reveals = {voter: [score] for voter, score in votes_by_node.items() if score is not None}
+    assert settlement.tally([A], votes_by_node, reveals, 10) == (ProposalTally(A, standing, effect),)
 
 
-def everybody_votes(reveals: dict[str, list[int]], nodes: tuple[str, ...], tolerance: int = 100) -> Votes:
+def make_votes(reveals: dict[str, list[int]], nodes: tuple[str, ...], tolerance: int = 100) -> Votes:
     return Votes(nodes, nodes, nodes, reveals, tolerance)
 
 
@@ -112,13 +112,13 @@ def test_a_missing_rival_does_not_raise_the_pay_of_the_others(arrived: tuple[str
 
 
 def test_a_poisoner_that_withholds_its_reveal_loses_points_all_the_same() -> None:
-    votes = everybody_votes({node: [0, 0, 0, -LIMIT] for node in (A, B, C)}, (A, B, C, D))
+    votes = make_votes({node: [0, 0, 0, -LIMIT] for node in (A, B, C)}, (A, B, C, D))
     assert settlement.compute_points(votes)[D] < -599_000
 
 
 def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_debt() -> None:
     reveals = {A: [0, -LIMIT, -LIMIT + 1], B: [200, 0, 600], C: [200, 400, 0]}
-    assert settlement.compute_points(everybody_votes(reveals, (A, B, C))) == {
+    assert settlement.compute_points(make_votes(reveals, (A, B, C))) == {
         A: 120_000,
         B: 253_333,
         C: 253_333,
@@ -126,7 +126,7 @@ def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_
 
 
 def test_of_two_seats_a_refused_proposal_earns_nothing() -> None:
-    votes = everybody_votes({A: [0, -101], B: [5, 0]}, (A, B))
+    votes = make_votes({A: [0, -101], B: [5, 0]}, (A, B))
     assert settlement.proposer_points(votes) == {A: 300_000, B: 0}
 
 

@@ -22,24 +22,24 @@ from contracts.protocol.signatures import (
     sign,
 )
 
-ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
+CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 """Of the curve's group."""
-EDGES = (0, 1, ORDER // 2, ORDER - 1, ORDER, (1 << 256) - 1)
+EDGES = (0, 1, CURVE_ORDER // 2, CURVE_ORDER - 1, CURVE_ORDER, (1 << 256) - 1)
 KEY = "0x" + "11" * 32
 DIGEST = personal_digest("x")
 NODE = "0x00000000000000000000000000000000000000AA"
 DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FC8d32690cc91D4c39d9d3abcBD16989F875707")
 
-private_keys = st.integers(1, ORDER - 1).map(lambda number: f"0x{number:064x}")
+private_keys = st.integers(1, CURVE_ORDER - 1).map(lambda number: f"0x{number:064x}")
 digests = st.binary(min_size=32, max_size=32).map(lambda data: "0x" + data.hex())
 
 
-def hash_of(message: SignableMessage) -> bytes:
+def eip191_hash(message: SignableMessage) -> bytes:
     """As eth_account hashes it before it signs."""
     return keccak(b"\x19" + message.version + message.header + message.body)
 
 
-def typed(message: Any) -> SignableMessage:
+def to_typed_data(message: Any) -> SignableMessage:
     """A message of ours as eth_account reads it."""
     return encode_typed_data(
         domain_data={
@@ -58,17 +58,17 @@ def typed(message: Any) -> SignableMessage:
 @given(digests, digests, st.integers(1, (1 << 64) - 1))
 def test_a_message_is_hashed_as_eth_account_does(one: str, other: str, task: int) -> None:
     proposal = Proposal(node=NODE, task=task, round=2, context=one[:34], seal=other)
-    assert proposal.digest(DOMAIN) == hash_of(typed(proposal))
+    assert proposal.digest(DOMAIN) == eip191_hash(to_typed_data(proposal))
     enrolment = Enrolment(
         node=NODE, signer=NODE, network=f"network {task}", flower_key="", certificate=one, invite=other
     )
-    assert enrolment.digest(DOMAIN) == hash_of(typed(enrolment))
+    assert enrolment.digest(DOMAIN) == eip191_hash(to_typed_data(enrolment))
 
 
 @given(st.text(), private_keys)
 def test_a_text_is_signed_as_eth_account_does(text: str, key: str) -> None:
     message = encode_defunct(text=text)
-    assert personal_digest(text) == hash_of(message)
+    assert personal_digest(text) == eip191_hash(message)
     signature = sign(personal_digest(text), key)
     assert signature == "0x" + bytes(Account.sign_message(message, key).signature).hex()
     assert (
@@ -97,7 +97,7 @@ def test_what_is_no_signature_is_refused(signature: str) -> None:
         recover_signer(DIGEST, signature)
 
 
-@pytest.mark.parametrize("key", ["0x" + "00" * 32, f"0x{ORDER:064x}", "0x11", b"\x11" * 31])
+@pytest.mark.parametrize("key", ["0x" + "00" * 32, f"0x{CURVE_ORDER:064x}", "0x11", b"\x11" * 31])
 def test_what_is_no_private_key_is_refused_without_being_told(key: str | bytes) -> None:
     with pytest.raises(ValueError, match=r"^not a private key$"):
         derive_address(key)

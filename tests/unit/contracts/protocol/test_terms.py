@@ -23,7 +23,7 @@ def test_the_least_change_of_any_field_changes_digest_and_sentences(gate: str) -
 
 def test_each_figure_stands_beside_what_it_means() -> None:
     text = " ".join(TERMS.describe())
-    for words in (
+    for expected in (
         "for 12 rounds",
         "at least 3 seats, and not before 2027-01-15 08:00:00 UTC",
         "4 seats to propose an adapter and up to 7 to vote",
@@ -35,7 +35,7 @@ def test_each_figure_stands_beside_what_it_means() -> None:
         "from that moment it begins no work, which can count as silence",
         "no money",
     ):
-        assert words in text
+        assert expected in text
     assert "collateral" not in text
     assert "than 0 nats" in " ".join(terms_with(tolerance_micronats=0).describe())
     money = terms_with(gate=DEPLOYMENT.treasury).describe("500 EURC")[-1]

@@ -8,19 +8,19 @@ from tests.support.protocol_examples import DEPLOYMENT, address
 from tests.support.views import Views
 
 NODE = "0x5FC8d32690cc91D4c39d9d3abcBD16989F875707"
-ANSWER = abi_encode(["address", "address", "uint64", "bool", "uint64"], [NODE, address(2), 3, True, 4])
+RESPONSE = abi_encode(["address", "address", "uint64", "bool", "uint64"], [NODE, address(2), 3, True, 4])
 
 
 def test_an_answer_comes_from_the_right_contract_with_checksummed_addresses() -> None:
-    views = Views(DEPLOYMENT, lambda to, _: {DEPLOYMENT.registry: ANSWER}[to])
+    views = Views(DEPLOYMENT, lambda to, _: {DEPLOYMENT.registry: RESPONSE}[to])
     assert views.node(NODE.lower()) == NodeView(NODE, address(2), 3, True, 4)
 
 
 @pytest.mark.parametrize(
-    "answer", [b"", ANSWER[:-1], b"\xff" * 4096, ANSWER + bytes(MAX_VIEW_RESULT_BYTES)], ids=len
+    "response", [b"", RESPONSE[:-1], b"\xff" * 4096, RESPONSE + bytes(MAX_VIEW_RESULT_BYTES)], ids=len
 )
-def test_what_is_no_answer_is_refused(answer: bytes) -> None:
-    views = Views(DEPLOYMENT, lambda *_: answer)
+def test_what_is_no_answer_is_refused(response: bytes) -> None:
+    views = Views(DEPLOYMENT, lambda *_: response)
     for read in (lambda: views.node(NODE), lambda: views.task(1), lambda: views.round(1, 1)):
         with pytest.raises(InvalidViewError, match="return data"):
             read()

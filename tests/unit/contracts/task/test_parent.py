@@ -29,13 +29,13 @@ def contributions(seeds: range) -> list[Contribution]:
 
 
 def test_without_an_outer_optimiser_a_parent_is_an_adapter() -> None:
-    made = next_parent(
+    result = next_parent(
         SPEC, read_parent(SPEC, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 2))
     )
-    assert made.data == make_adapter(1)
-    assert made.momentum is None
+    assert result.data == make_adapter(1)
+    assert result.momentum is None
     assert SPEC.parent_manifest == SPEC.manifest
-    assert read_parent(SPEC, made.digest, made.data).digest == made.digest
+    assert read_parent(SPEC, result.digest, result.data).digest == result.digest
 
 
 def test_with_one_every_parent_but_the_first_carries_its_momentum() -> None:
@@ -57,11 +57,11 @@ def test_with_one_every_parent_but_the_first_carries_its_momentum() -> None:
 
 def test_the_next_round_follows_from_the_stored_artifact_alone() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(
+    result = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
     )
-    stored = read_parent(spec, made.digest, made.data)
-    once, again = (next_parent(spec, parent, contributions(range(4, 6))) for parent in (made, stored))
+    stored = read_parent(spec, result.digest, result.data)
+    once, again = (next_parent(spec, parent, contributions(range(4, 6))) for parent in (result, stored))
     assert once.data == again.data
     forgetful = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(4, 6))
@@ -71,36 +71,36 @@ def test_the_next_round_follows_from_the_stored_artifact_alone() -> None:
 
 def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(
+    result = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
     )
     with pytest.raises(InvalidAdapterError):
-        spec.manifest.decode(made.data)
+        spec.manifest.decode(result.data)
     with pytest.raises(InvalidAdapterError):
-        read_parent(SPEC, made.digest, made.data)
+        read_parent(SPEC, result.digest, result.data)
     proposal = make_adapter(1)
     with pytest.raises(InvalidAdapterError):
         read_parent(spec, adapter_digest(proposal), proposal)
     with pytest.raises(AdapterDigestMismatchError):
-        read_parent(spec, adapter_digest(proposal), made.data)
+        read_parent(spec, adapter_digest(proposal), result.data)
 
 
 def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
     spec = make_spec(outer_optimiser=OUTER)
-    made = next_parent(
+    result = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
     )
-    assert spec.manifest.encode(extract_adapter(spec, made.data)) == spec.manifest.encode(made.adapter)
+    assert spec.manifest.encode(extract_adapter(spec, result.data)) == spec.manifest.encode(result.adapter)
     assert spec.manifest.encode(extract_adapter(spec, INITIAL_ADAPTER)) == INITIAL_ADAPTER
     with pytest.raises(InvalidAdapterError):
-        extract_adapter(SPEC, made.data)
+        extract_adapter(SPEC, result.data)
 
 
 @pytest.mark.parametrize(
-    ("name", "words"),
+    ("name", "expected"),
     [(MOMENTUM_PREFIX + "w", "reserved"), ("w" * 250, "outer_momentum|match pattern")],
 )
-def test_tensor_names_leave_room_for_the_momentum(name: str, words: str) -> None:
+def test_tensor_names_leave_room_for_the_momentum(name: str, expected: str) -> None:
     manifest = {"tensors": [{"name": name, "dtype": "F32", "shape": [1]}]}
-    with pytest.raises(InvalidTaskSpecError, match=words):
+    with pytest.raises(InvalidTaskSpecError, match=expected):
         changed(SPEC, manifest=manifest, outer_optimiser=OUTER)

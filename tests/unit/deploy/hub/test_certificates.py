@@ -9,27 +9,27 @@ from deploy.hub import certificates
 from deploy.hub.certificates import ensure_ca, ensure_certificate, find_tls_problem, key_path
 
 
-def made(folder: Path, host: str = "hub.example.org") -> tuple[Path, Path, Path]:
+def create_certificate(folder: Path, host: str = "hub.example.org") -> tuple[Path, Path, Path]:
     """Certificate, key and authority."""
-    authority, certificate = folder / "ca.pem", folder / "hub.pem"
-    ensure_ca(authority)
-    ensure_certificate(certificate, (host,), authority)
-    return certificate, key_path(certificate), authority
+    ca, certificate = folder / "ca.pem", folder / "hub.pem"
+    ensure_ca(ca)
+    ensure_certificate(certificate, (host,), ca)
+    return certificate, key_path(certificate), ca
 
 
 @pytest.mark.parametrize("host", ["hub.example.org", "192.0.2.7", "2001:db8::7", "münster.example.org"])
 def test_it_is_known_by_its_name_and_its_authority(tmp_path: Path, host: str) -> None:
-    certificate, key, authority = made(tmp_path, host)
-    assert find_tls_problem(certificate, key, authority, host) is None
-    assert "mismatch" in str(find_tls_problem(certificate, key, authority, "192.0.2.8"))
-    assert {file.stat().st_mode & 0o777 for file in (key, key_path(authority))} == {0o600}
+    certificate, key, ca = create_certificate(tmp_path, host)
+    assert find_tls_problem(certificate, key, ca, host) is None
+    assert "mismatch" in str(find_tls_problem(certificate, key, ca, "192.0.2.8"))
+    assert {file.stat().st_mode & 0o777 for file in (key, key_path(ca))} == {0o600}
 
 
 def test_another_key_and_another_authority_are_named(tmp_path: Path) -> None:
-    certificate, key, authority = made(tmp_path / "one")
-    _, other_key, other_authority = made(tmp_path / "other")
-    assert "is not the key" in str(find_tls_problem(certificate, other_key, authority, "hub.example.org"))
-    assert "ca_file" in str(find_tls_problem(certificate, key, other_authority, "hub.example.org"))
+    certificate, key, ca = create_certificate(tmp_path / "one")
+    _, other_key, other_ca = create_certificate(tmp_path / "other")
+    assert "is not the key" in str(find_tls_problem(certificate, other_key, ca, "hub.example.org"))
+    assert "ca_file" in str(find_tls_problem(certificate, key, other_ca, "hub.example.org"))
 
 
 def test_it_is_made_again_only_for_another_name_or_near_its_end(
@@ -37,14 +37,12 @@ def test_it_is_made_again_only_for_another_name_or_near_its_end(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(certificates, "_PUBLIC_LIFETIME", timedelta(days=29))
-        certificate, _, authority = made(tmp_path)
-    answers = [
-        ensure_certificate(certificate, (host,), authority) for host in ("hub.example.org",) * 2 + ("b",)
-    ]
-    assert answers == [True, False, True]
+        certificate, _, ca = create_certificate(tmp_path)
+    results = [ensure_certificate(certificate, (host,), ca) for host in ("hub.example.org",) * 2 + ("b",)]
+    assert results == [True, False, True]
 
 
 def test_one_of_another_making_is_never_replaced(tmp_path: Path) -> None:
-    certificate, _, _ = made(tmp_path / "bought")
-    *_, authority = made(tmp_path / "own")
-    assert not ensure_certificate(certificate, ("another.example.org",), authority)
+    certificate, _, _ = create_certificate(tmp_path / "bought")
+    *_, ca = create_certificate(tmp_path / "own")
+    assert not ensure_certificate(certificate, ("another.example.org",), ca)

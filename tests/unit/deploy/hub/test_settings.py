@@ -43,7 +43,7 @@ def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatc
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "expected"),
     [
         ('rpc_uri = "x"', "'rpc_uri'.*rpc_url"),
         ("COLLEGIUM_PORT = 1", "mean port"),
@@ -52,10 +52,10 @@ def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatc
         (None, "cannot be read"),
     ],
 )
-def test_a_mistake_is_named(config: Path, text: str | None, words: str) -> None:
+def test_a_mistake_is_named(config: Path, text: str | None, expected: str) -> None:
     if text is not None:
         config.write_text(text)
-    with pytest.raises((ProtocolError, SettingsError), match=words) as raised:
+    with pytest.raises((ProtocolError, SettingsError), match=expected) as raised:
         load_settings()
     assert "secret" not in str(raised.value)
 

@@ -17,11 +17,11 @@ from tier_local.provisioning.hospital import HospitalSettings
 HOSPITAL = HospitalSettings(
     name="one", network="north", ca_fingerprint="ab" * 32, data_folder=Path("/Süd's records")
 )
-MADE = NodeSummary("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
+SUMMARY = NodeSummary("north", 1, "12345", "0x1", "0x2", "2 of 3", "ab", None, Path("/kit"), None)
 
 
 @pytest.fixture(autouse=True)
-def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
+def _owned_by_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "find_owner", lambda _: True)
 
 
@@ -32,7 +32,7 @@ def _anothers(monkeypatch: pytest.MonkeyPatch) -> None:
         (tuple[bytes, str], (bytes(range(256)), "text")),
         (datetime, datetime(2027, 1, 1, tzinfo=UTC)),
         (HospitalSettings, HOSPITAL),
-        (NodeSummary, MADE),
+        (NodeSummary, SUMMARY),
     ],
 )
 def test_a_result_comes_back(tmp_path: Path, kind: Any, result: object) -> None:

@@ -39,19 +39,19 @@ GROUPS = dict(zip(NODES, (1, 2, 3, 3), strict=True))
 NO_MONEY = DEPLOYMENT.model_copy(update={"treasury": None, "min_phase_s": 60})
 
 
-def made(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:
+def build_task(draft: TaskDraft, template: TaskSpec = TEMPLATE) -> tuple[TaskSpec, Terms]:
     spec = build_spec(draft, template, template.initial_adapter_digest)
     terms = build_terms(draft, spec, NO_MONEY, FIRST_BLOCK_UNIX_S)
     resolve_requested_nodes(draft, GROUPS)
     return spec, terms
 
 
-def drafted(**fields: Any) -> TaskDraft:
+def make_draft(**fields: Any) -> TaskDraft:
     return parse_draft_form({"name": "wards", "task_template": TEMPLATE.digest} | fields)
 
 
 def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() -> None:
-    spec, terms = made(drafted())
+    spec, terms = build_task(make_draft())
     assert (spec.name, spec.purpose, spec.example, spec.data.kind) == ("wards", None, None, "chat")
     assert (spec.manifest, spec.training.steps, spec.data.max_tokens) == (TEMPLATE.manifest, 3, 8)
     assert spec.training.schedule.rounds == terms.rounds == 10
@@ -59,7 +59,7 @@ def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() ->
 
 
 def test_a_forms_texts_are_read() -> None:
-    draft = drafted(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
+    draft = make_draft(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
     assert (draft.steps, draft.learning_rate, draft.with_money, draft.purpose) == (7, 0.5, True, None)
 
 
@@ -98,16 +98,16 @@ def test_a_forms_texts_are_read() -> None:
 )
 def test_the_first_fault_has_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
     with pytest.raises(InvalidDraftError, match=f"^{fault[0]}: ") as raised:
-        made(drafted(**fields))
+        build_task(make_draft(**fields))
     assert (raised.value.fault.field, raised.value.fault.code, raised.value.fault.limit) == fault
 
 
 def test_a_mean_is_of_updates_where_it_can_be() -> None:
     median = changed(TEMPLATE, aggregation={"rule": "coordinate_median"})
     momentum = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
-    assert made(drafted(rule="mean"), median)[0].aggregation.space == "updates"
+    assert build_task(make_draft(rule="mean"), median)[0].aggregation.space == "updates"
     assert (
-        made(drafted(rule="mean"), changed(median, outer_optimiser=momentum))[0].aggregation.space
+        build_task(make_draft(rule="mean"), changed(median, outer_optimiser=momentum))[0].aggregation.space
         == "factors"
     )
 
@@ -119,13 +119,13 @@ def test_a_task_drafted_again_differs_only_in_its_name() -> None:
         "example_completion": "no",
         "purpose": "Sorts.",
     }
-    spec, terms = made(drafted(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
-    again, its_terms = made(build_draft(spec, terms, taken={"wards", "wards-2"}), spec)
+    spec, terms = build_task(make_draft(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
+    again, its_terms = build_task(build_draft(spec, terms, taken={"wards", "wards-2"}), spec)
     assert again.model_dump() == spec.model_dump() | {"name": "wards-3"}
     assert its_terms == terms.model_copy(update={"spec_digest": again.digest})
     assert build_draft(again, terms, taken=()).name == "wards-4"
 
 
 def test_a_node_shows_the_purpose_and_no_terminal_obeys_it() -> None:
-    spec, terms = made(drafted(purpose="Sorts\x9b2J\u202e letters."))
+    spec, terms = build_task(make_draft(purpose="Sorts\x9b2J\u202e letters."))
     assert "words: Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()

@@ -13,13 +13,13 @@ DEADLINE_S = 20.0
 
 
 @pytest.fixture
-def handler_as_before() -> Iterator[None]:
+def restore_signal_handler() -> Iterator[None]:
     before = signal.getsignal(signal.SIGUSR1)
     yield
     signal.signal(signal.SIGUSR1, before)
 
 
-@pytest.mark.usefixtures("handler_as_before")
+@pytest.mark.usefixtures("restore_signal_handler")
 @pytest.mark.timeout(2 * DEADLINE_S)
 def test_a_signal_that_interrupts_the_wait_itself() -> None:
     stop = threading.Event()

@@ -156,8 +156,8 @@ def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
 
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
-    questions = [asked for _, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
-    assert len(questions) <= len(sim.chain.proposers) + 4  # not without pauses
+    requests = [asked for _, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
+    assert len(requests) <= len(sim.chain.proposers) + 4  # not without pauses
 
 
 @pytest.mark.parametrize("lost_in", [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING])
@@ -167,7 +167,7 @@ def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
     """What was signed for the last context is worth nothing."""
     context, advance, forks = type(sim.chain).context.fget, sim.chain.advance, list[Phase]()
 
-    def of_fork(chain: object) -> str:
+    def fork_context(chain: object) -> str:
         return str(context(chain))[: -len(forks) or None] + "f" * len(forks)
 
     def reorganise() -> None:
@@ -181,7 +181,7 @@ def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
             forks.append(lost_in)
         advance()
 
-    monkeypatch.setattr(type(sim.chain), "context", property(of_fork))
+    monkeypatch.setattr(type(sim.chain), "context", property(fork_context))
     monkeypatch.setattr(sim.chain, "advance", reorganise)
 
     assert sim.coordinate() is Phase.FINAL
@@ -346,11 +346,11 @@ def test_a_key_that_is_registered_for_another_node_is_not_counted(
 
 
 def test_a_connection_that_nobody_registered_is_not_counted(registered: Sim) -> None:
-    stranger = registered.connections[3]
+    unregistered = registered.connections[3]
     del registered.registered[3]
 
     assert registered.coordinate() is Phase.FINAL
-    assert registered.chain.attestations.keys() == set(registered.nodes) - {stranger}
+    assert registered.chain.attestations.keys() == set(registered.nodes) - {unregistered}
 
 
 def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
@@ -395,7 +395,7 @@ def with_another_signature(sim: Sim, reply: TrainReply) -> TrainReply:
     return reply.model_copy(update={"signature": reply.proposal.sign(DOMAIN, other.key.reveal())})
 
 
-def in_another_name(sim: Sim, reply: TrainReply) -> TrainReply:
+def with_another_node(sim: Sim, reply: TrainReply) -> TrainReply:
     other = sim.chain.proposers[1]
     return signed(sim, reply, node=other)
 
@@ -421,7 +421,7 @@ def signed(sim: Sim, reply: TrainReply, parent_digest: str = "", **changes: obje
         with_wrong_round,
         with_no_report,
         with_another_signature,
-        in_another_name,
+        with_another_node,
         with_no_adapter,
     ],
 )
@@ -429,13 +429,13 @@ def test_a_bad_proposal_is_not_relayed(sim: Sim, monkeypatch: pytest.MonkeyPatch
     bad = sim.chain.proposers[0]
     run = sim.run
 
-    def spoiled(connection: int, request: Request) -> Reply | None:
+    def tamper(connection: int, request: Request) -> Reply | None:
         reply = run(connection, request)
         if isinstance(reply, TrainReply) and reply.proposal.node == bad:
             return spoil(sim, reply)  # type: ignore[operator]
         return reply
 
-    monkeypatch.setattr(sim, "run", spoiled)
+    monkeypatch.setattr(sim, "run", tamper)
 
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers) - {bad}
@@ -446,14 +446,14 @@ def test_a_commit_by_another_key_is_not_relayed(sim: Sim, monkeypatch: pytest.Mo
     bad = sim.chain.voters[0]
     run = sim.run
 
-    def spoiled(connection: int, request: Request) -> Reply | None:
+    def tamper(connection: int, request: Request) -> Reply | None:
         reply = run(connection, request)
         if isinstance(reply, CommitReply) and reply.commit.node == bad:
             other = sim.nodes[sim.chain.voters[1]].key
             return reply.model_copy(update={"signature": reply.commit.sign(DOMAIN, other.reveal())})
         return reply
 
-    monkeypatch.setattr(sim, "run", spoiled)
+    monkeypatch.setattr(sim, "run", tamper)
 
     assert sim.coordinate() is Phase.FINAL
     assert bad not in sim.chain.commits
@@ -508,14 +508,14 @@ def test_an_impostor_is_not_asked_for_work(sim: Sim, monkeypatch: pytest.MonkeyP
     victim = sim.chain.proposers[0]
     run = sim.run
 
-    def posing(connection: int, request: Request) -> Reply | None:
+    def impersonate(connection: int, request: Request) -> Reply | None:
         reply = run(connection, request)
         if request.stage == "identify" and sim.connections.get(connection) == impostor:
             assert reply is not None
             return reply.model_copy(update={"node": victim})
         return reply
 
-    monkeypatch.setattr(sim, "run", posing)
+    monkeypatch.setattr(sim, "run", impersonate)
 
     sim.coordinate()
     impostors_connection = next(number for number, node in sim.connections.items() if node == impostor)
@@ -527,7 +527,7 @@ def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.
     confused = sim.chain.proposers[0]
     run = sim.run
 
-    def confusing(connection: int, request: Request) -> Reply | None:
+    def swap_reply(connection: int, request: Request) -> Reply | None:
         reply = run(connection, request)
         if isinstance(reply, TrainReply) and reply.proposal.node == confused:
             reveal = Reveal(
@@ -541,7 +541,7 @@ def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.
             return RevealReply(task=1, round=1, reveal=reveal)
         return reply
 
-    monkeypatch.setattr(sim, "run", confusing)
+    monkeypatch.setattr(sim, "run", swap_reply)
 
     assert sim.coordinate() is Phase.FINAL
     assert confused not in sim.chain.proposals
@@ -580,14 +580,14 @@ def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failing = sim.chain.proposers[0]
-    asked_unix_s: list[float] = []
+    request_times_unix_s: list[float] = []
     collect = type(sim.mailbox).collect
 
     def failing_collect(mailbox: object) -> list[Delivery]:
         deliveries = []
         for delivery in collect(mailbox):  # type: ignore[arg-type]
             if isinstance(delivery.reply, TrainReply) and delivery.reply.proposal.node == failing:
-                asked_unix_s.append(sim.clock.now_unix_s())
+                request_times_unix_s.append(sim.clock.now_unix_s())
                 deliveries.append(Delivery(delivery.message_id, None, "the process failed"))
             else:
                 deliveries.append(delivery)
@@ -596,10 +596,10 @@ def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
     monkeypatch.setattr(type(sim.mailbox), "collect", failing_collect)
 
     assert sim.coordinate() is Phase.FINAL
-    pauses_s = [later - earlier for earlier, later in pairwise(asked_unix_s)]
-    assert 5 <= pauses_s[0] < pauses_s[1]
+    delays_s = [later - earlier for earlier, later in pairwise(request_times_unix_s)]
+    assert 5 <= delays_s[0] < delays_s[1]
     # The last question is not long before the deadline.
-    assert pauses_s[-1] < pauses_s[1]
+    assert delays_s[-1] < delays_s[1]
     assert sim.nodes[failing].inner.jobs["train"] == 1
 
 
@@ -616,7 +616,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     first = Sim(tmp_path / "first", spec=spec)
     assert first.coordinate() is Phase.FINAL
 
-    def made_of(sim: Sim, parent_data: bytes) -> Parent:
+    def make_artifact(sim: Sim, parent_data: bytes) -> Parent:
         contributions = [
             Contribution(
                 node,
@@ -628,7 +628,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
         ]
         return next_parent(spec, read_parent(spec, sim.chain.parent_digest, parent_data), contributions)
 
-    second_parent = made_of(first, INITIAL_ADAPTER)
+    second_parent = make_artifact(first, INITIAL_ADAPTER)
     assert {a.aggregate_digest for a in first.chain.attestations.values()} == {second_parent.digest}
     assert first.chain.artifacts[second_parent.digest] == second_parent.data
     assert second_parent.momentum is not None
@@ -637,7 +637,7 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     second = Sim(tmp_path / "second", spec=spec, parent_digest=second_parent.digest)
     second.chain.artifacts[second_parent.digest] = second_parent.data
     assert second.coordinate() is Phase.FINAL
-    third_parent = made_of(second, second_parent.data)
+    third_parent = make_artifact(second, second_parent.data)
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
     # Proposals are adapters: what was trained from a parent with momentum carries none.
     for proposal in second.chain.openings.values():

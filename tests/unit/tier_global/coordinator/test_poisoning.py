@@ -13,7 +13,7 @@ from tier_global.errors import InnerJobTimeoutError
 from tier_global.rounds.scoring import PARENT, Vote, score_proposals
 
 
-def _late(*_: object) -> None:
+def _time_out(*_: object) -> None:
     raise InnerJobTimeoutError("the inner job did not end before its deadline")
 
 
@@ -36,7 +36,7 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     fault: Fault,
 ) -> None:
     """The fifth network is honest, and late with everything."""
-    sim = poisoned(tmp_path, monkeypatch, networks, poison, num_late=int(networks == 5))
+    sim = make_poisoned_sim(tmp_path, monkeypatch, networks, poison, num_late=int(networks == 5))
     hostile, *others = sim.nodes
     honest, late = others[:3], others[3:]
 
@@ -58,7 +58,7 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
 def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sim = poisoned(tmp_path, monkeypatch, networks=4, poison=-1.0, num_late=1)
+    sim = make_poisoned_sim(tmp_path, monkeypatch, networks=4, poison=-1.0, num_late=1)
 
     assert sim.coordinate() is Phase.ABORTED
 
@@ -66,7 +66,7 @@ def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
     assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
 
 
-def poisoned(
+def make_poisoned_sim(
     folder: Path, monkeypatch: pytest.MonkeyPatch, networks: int, poison: float, num_late: int
 ) -> Sim:
     """Build a consortium whose first network poisons, and whose last ``num_late`` miss every deadline."""
@@ -82,6 +82,6 @@ def poisoned(
     monkeypatch.setattr("tier_global.node.node.score_proposals", voting)
     monkeypatch.setattr(sim.nodes[hostile].inner, "evaluate", lambda *_: {PARENT: 0.0, "accepted": 8.0})
     for node in late:
-        monkeypatch.setattr(sim.nodes[node].inner, "train", _late)
-        monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _late)
+        monkeypatch.setattr(sim.nodes[node].inner, "train", _time_out)
+        monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _time_out)
     return sim

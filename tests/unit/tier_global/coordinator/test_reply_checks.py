@@ -89,8 +89,8 @@ def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
             return AttestReply(task=1, round=2, attestation=message, signature=signature, seconds={})
 
 
-def check(answer: Reply, view: RoundResponse = VIEW) -> tuple[bytes, str] | None:
-    return check_reply(answer, NODE, view, DOMAIN)
+def check(node_reply: Reply, view: RoundResponse = VIEW) -> tuple[bytes, str] | None:
+    return check_reply(node_reply, NODE, view, DOMAIN)
 
 
 @pytest.mark.parametrize("stage", SIGNED)

@@ -15,12 +15,12 @@ DIGEST = personal_digest("anything")
 
 
 @dataclass
-class Book:
+class FakeSignerDirectory:
     """``SignerDirectory`` that remembers how often it was asked; a wallet accepts what OTHER_KEY signed."""
 
     known: dict[str, str]
     reads: int = 0
-    asked: list[tuple[str, str, str]] = field(default_factory=list)
+    wallet_checks: list[tuple[str, str, str]] = field(default_factory=list)
 
     def signers(self) -> Mapping[str, str]:
         """The keys now."""
@@ -29,7 +29,7 @@ class Book:
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         """Whether the node's wallet, if it has one, accepts that."""
-        self.asked.append((node, digest, signature))
+        self.wallet_checks.append((node, digest, signature))
         return self.known[node] == WALLET and signature == signature_by(OTHER_KEY)
 
 
@@ -38,36 +38,38 @@ def signature_by(key: str) -> str:
 
 
 def test_what_the_key_signed_costs_one_read() -> None:
-    book = Book({NODE: derive_address(KEY)})
-    signers = SignatureVerifier(book)
+    directory = FakeSignerDirectory({NODE: derive_address(KEY)})
+    signers = SignatureVerifier(directory)
     assert signers.has_signed(NODE, DIGEST, signature_by(KEY))
     assert signers.has_signed(NODE, DIGEST, signature_by(KEY))
-    assert (book.reads, book.asked) == (1, [])
+    assert (directory.reads, directory.wallet_checks) == (1, [])
 
 
 def test_a_replaced_key_is_read_again() -> None:
-    book = Book({NODE: derive_address(KEY)})
-    signers = SignatureVerifier(book)
+    directory = FakeSignerDirectory({NODE: derive_address(KEY)})
+    signers = SignatureVerifier(directory)
     assert signers.is_node(NODE)
-    book.known[NODE] = derive_address(OTHER_KEY)
+    directory.known[NODE] = derive_address(OTHER_KEY)
     assert signers.has_signed(NODE, DIGEST, signature_by(OTHER_KEY))
     assert not signers.has_signed(NODE, DIGEST, signature_by(KEY))
 
 
 def test_a_wallet_is_asked_about_what_no_key_signed() -> None:
-    book = Book({NODE: WALLET})
-    signers = SignatureVerifier(book)
+    directory = FakeSignerDirectory({NODE: WALLET})
+    signers = SignatureVerifier(directory)
     assert signers.has_signed(NODE, DIGEST, signature_by(OTHER_KEY))
-    assert book.asked == [(NODE, format_digest(DIGEST), signature_by(OTHER_KEY))]
+    assert directory.wallet_checks == [(NODE, format_digest(DIGEST), signature_by(OTHER_KEY))]
     assert not signers.has_signed(NODE, DIGEST, signature_by(KEY))
 
 
 @pytest.mark.parametrize("signature", ["0x" + "ff" * 65, "0x" + "00" * 1024])
 def test_nonsense_is_no_keys_signature(signature: str) -> None:
-    assert not SignatureVerifier(Book({NODE: derive_address(KEY)})).has_signed(NODE, DIGEST, signature)
+    assert not SignatureVerifier(FakeSignerDirectory({NODE: derive_address(KEY)})).has_signed(
+        NODE, DIGEST, signature
+    )
 
 
 def test_strangers_have_signed_nothing() -> None:
-    book = Book({})
-    assert not SignatureVerifier(book).has_signed(NODE, DIGEST, signature_by(KEY))
-    assert book.asked == []
+    directory = FakeSignerDirectory({})
+    assert not SignatureVerifier(directory).has_signed(NODE, DIGEST, signature_by(KEY))
+    assert directory.wallet_checks == []

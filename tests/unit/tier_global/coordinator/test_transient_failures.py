@@ -38,7 +38,7 @@ def sim(tmp_path: Path) -> Sim:
     return Sim(tmp_path)
 
 
-class _Behind:
+class _LaggingChain:
     """A node's endpoint that is still at a block before the round, for a while."""
 
     def __init__(self, chain: SimRound, until_unix_s: float) -> None:
@@ -56,7 +56,7 @@ class _Behind:
 
 def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     late = sim.chain.proposers[0]
-    behind = _Behind(sim.chain, sim.clock.now_unix_s() + 10)
+    behind = _LaggingChain(sim.chain, sim.clock.now_unix_s() + 10)
 
     def run(connection: int, request: Request) -> Reply | None:
         node = sim.nodes[sim.connections[connection]]
@@ -88,13 +88,13 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
     """The same block is there again before anybody has looked: only one answer was refused."""
     propose, times = sim.hub.propose, []
 
-    def away_once(proposal: Proposal, signature: str, opening: Opening) -> None:
+    def fail_once_with_missing_round(proposal: Proposal, signature: str, opening: Opening) -> None:
         times.append(1)
         if len(times) == 1:
             raise HubRejectedError("task 1 has no round 1", 404, "not_found")
         propose(proposal, signature, opening)
 
-    monkeypatch.setattr(sim.hub, "propose", away_once)
+    monkeypatch.setattr(sim.hub, "propose", fail_once_with_missing_round)
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
@@ -169,11 +169,11 @@ def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
 ) -> None:
     attest, was_stored = sim.hub.attest, list[bool]()
 
-    def look(attestation: Attestation, signature: str) -> None:
+    def record_state(attestation: Attestation, signature: str) -> None:
         was_stored.append(attestation.aggregate_digest in sim.chain.artifacts)
         attest(attestation, signature)
 
-    monkeypatch.setattr(sim.hub, "attest", look)
+    monkeypatch.setattr(sim.hub, "attest", record_state)
     assert sim.coordinate() is Phase.FINAL
     assert was_stored == [True] * len(sim.chain.voters)
 
@@ -248,7 +248,7 @@ def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyP
 def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     ahead, until_unix_s = sim.nodes[sim.chain.proposers[0]], sim.clock.now_unix_s() + 5
 
-    class Ahead:
+    class FastClock:
         def now_unix_s(self) -> float:
             now_unix_s = sim.clock.now_unix_s()
             return now_unix_s + 3600 * (now_unix_s < until_unix_s)
@@ -259,12 +259,12 @@ def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.Monke
         def sleep(self, seconds: float) -> None:
             sim.clock.sleep(seconds)
 
-    monkeypatch.setattr(ahead, "clock", Ahead())
+    monkeypatch.setattr(ahead, "clock", FastClock())
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-class _SetBack(SimClock):
+class _RewindingClock(SimClock):
     """A clock that is set back by an hour after its first look."""
 
     def now_unix_s(self) -> float:
@@ -273,7 +273,7 @@ class _SetBack(SimClock):
 
 
 def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) -> None:
-    clock = _SetBack()
+    clock = _RewindingClock()
     sim.chain.phase = Phase.COMMITTING
     checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
     with pytest.raises(NodeRefusalError, match="still in phase"):
@@ -282,7 +282,7 @@ def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) 
 
 
 def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:
-    clock, told = _SetBack(), list[NodeAbsence]()
+    clock, told = _RewindingClock(), list[NodeAbsence]()
     hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: told.extend(notes))
     view = SimpleNamespace(
         task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40

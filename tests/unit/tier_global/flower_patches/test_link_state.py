@@ -19,7 +19,7 @@ from tier_global.flower_patches.link_state import HardenedLinkState
 from tier_global.flower_patches.object_store import HardenedObjectStore
 
 
-class Sending:
+class PendingMessage:
     """The hub has announced a letter to a node, and has sent nothing of it yet."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -33,15 +33,15 @@ class Sending:
             monkeypatch.setattr(TaskIdentity, f"_{name}", value, raising=False)
         self.node = self.state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, b"key", 30)
         self.state.activate_node(self.node, 30)
-        letter = Message(RecordDict({"message": ConfigRecord({"header": "hello"})}), self.node, "query")
-        letter.metadata.__dict__["_message_id"] = letter.object_id
-        self.chunks = {name: chunk.deflate() for name, chunk in get_all_nested_objects(letter).items()}
-        self.tree = get_object_tree(letter)
+        message = Message(RecordDict({"message": ConfigRecord({"header": "hello"})}), self.node, "query")
+        message.metadata.__dict__["_message_id"] = message.object_id
+        self.chunks = {name: chunk.deflate() for name, chunk in get_all_nested_objects(message).items()}
+        self.tree = get_object_tree(message)
         self.session = self.state.start_session(self.run)
-        stored, self.missing = self.state.store_message_and_object_tree(letter, self.tree, self.session)
+        stored, self.missing = self.state.store_message_and_object_tree(message, self.tree, self.session)
         assert stored
 
-    def answer(self, tree: ObjectTree, request_id: str) -> bool:
+    def announce_reply(self, tree: ObjectTree, request_id: str) -> bool:
         """Whether the node's announcement is kept."""
         metadata = Metadata(
             run_id=self.run,
@@ -58,7 +58,7 @@ class Sending:
         session = self.state.start_session(self.run)
         return self.state.store_message_and_object_tree(message_from_proto(proto), tree, session)[0]
 
-    def arrives(self) -> bool:
+    def hub_message_is_stored(self) -> bool:
         """Whether what the hub sends is kept, piece by piece."""
         return all(
             self.state.store_object(self.run, self.session, name, self.chunks[name]) for name in self.missing
@@ -66,48 +66,50 @@ class Sending:
 
 
 @pytest.fixture
-def sending(monkeypatch: pytest.MonkeyPatch) -> Sending:
-    return Sending(monkeypatch)
+def pending(monkeypatch: pytest.MonkeyPatch) -> PendingMessage:
+    return PendingMessage(monkeypatch)
 
 
-def test_a_letter_is_no_answer_to_itself(sending: Sending) -> None:
-    assert not sending.answer(sending.tree, sending.tree.object_id)
-    assert sending.arrives()
+def test_a_letter_is_no_answer_to_itself(pending: PendingMessage) -> None:
+    assert not pending.announce_reply(pending.tree, pending.tree.object_id)
+    assert pending.hub_message_is_stored()
 
 
-def test_a_piece_that_names_no_session_is_not_taken_for_the_hubs(sending: Sending) -> None:
-    first = sending.missing[0]
-    assert not sending.state.store_object(sending.run, "", first, sending.chunks[first])
-    assert sending.arrives()
+def test_a_piece_that_names_no_session_is_not_taken_for_the_hubs(pending: PendingMessage) -> None:
+    first = pending.missing[0]
+    assert not pending.state.store_object(pending.run, "", first, pending.chunks[first])
+    assert pending.hub_message_is_stored()
 
 
-def test_refused_announcements_leave_no_session(sending: Sending) -> None:
+def test_refused_announcements_leave_no_session(pending: PendingMessage) -> None:
     for _ in range(3):
-        assert not sending.answer(ObjectTree(object_id="a" * 64), "no such question")
-    assert list(sending.state._object_push_sessions) == [sending.session]
-    assert sending.answer(ObjectTree(object_id="a" * 64), sending.tree.object_id)
-    assert len(sending.state._object_push_sessions) == 2
+        assert not pending.announce_reply(ObjectTree(object_id="a" * 64), "no such question")
+    assert list(pending.state._object_push_sessions) == [pending.session]
+    assert pending.announce_reply(ObjectTree(object_id="a" * 64), pending.tree.object_id)
+    assert len(pending.state._object_push_sessions) == 2
 
 
 def test_an_announcement_does_not_wait_for_the_end_of_another_that_waits_for_it(
-    sending: Sending, monkeypatch: pytest.MonkeyPatch
+    pending: PendingMessage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Flower takes two locks in one order for the one, and in the other for the other."""
-    state, is_ending = sending.state, threading.Event()
-    state._object_push_sessions[sending.session].expires_at -= timedelta(days=1)
+    state, is_ending = pending.state, threading.Event()
+    state._object_push_sessions[pending.session].expires_at -= timedelta(days=1)
     # Daemons: threads that wait for each other would keep the tests from ending.
-    ends = threading.Thread(target=state.get_object, args=(sending.run, sending.missing[0]), daemon=True)
+    ends = threading.Thread(target=state.get_object, args=(pending.run, pending.missing[0]), daemon=True)
     announces = threading.Thread(
-        target=sending.answer, args=(ObjectTree(object_id="a" * 64), sending.tree.object_id), daemon=True
+        target=pending.announce_reply,
+        args=(ObjectTree(object_id="a" * 64), pending.tree.object_id),
+        daemon=True,
     )
     keep = state.store_message_res
 
-    def keep_meanwhile(message: Message) -> str | None:
+    def store_concurrently(message: Message) -> str | None:
         ends.start()
         is_ending.wait(0.2)
         return keep(message)
 
-    monkeypatch.setattr(state, "store_message_res", keep_meanwhile)
+    monkeypatch.setattr(state, "store_message_res", store_concurrently)
     monkeypatch.setattr(state.object_store, "delete", lambda _: is_ending.set())
     announces.start()
     for thread in (announces, ends):

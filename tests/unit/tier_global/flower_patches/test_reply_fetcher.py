@@ -21,7 +21,7 @@ from tier_global.flower_patches.reply_fetcher import ReplyFetcher
 
 
 @dataclass
-class Store:
+class FakeStore:
     """Flower's store as the coordinator asks it; ``RuntimeHttpClient`` is the real one."""
 
     announced: list[tuple[str, str, ObjectTree]] = field(default_factory=list)
@@ -61,42 +61,42 @@ class Store:
 
 
 @pytest.fixture
-def store() -> Store:
-    return Store()
+def store() -> FakeStore:
+    return FakeStore()
 
 
 @pytest.fixture
-def replies(store: Store) -> ReplyFetcher:
+def replies(store: FakeStore) -> ReplyFetcher:
     return ReplyFetcher(store, Node(node_id=1), 7)  # type: ignore[arg-type]
 
 
-def words(text: str) -> RecordDict:
+def make_records(text: str) -> RecordDict:
     return RecordDict({"message": ConfigRecord({"header": text})})
 
 
-def test_an_answer_that_never_comes_whole_holds_up_nobody(store: Store, replies: ReplyFetcher) -> None:
-    half = store.announce("slow", words("half"))
-    store.chunks |= store.announce("honest", words("whole"))
-    open_letters = {"slow", "honest"}
+def test_an_answer_that_never_comes_whole_holds_up_nobody(store: FakeStore, replies: ReplyFetcher) -> None:
+    half = store.announce("slow", make_records("half"))
+    store.chunks |= store.announce("honest", make_records("whole"))
+    pending_ids = {"slow", "honest"}
 
-    done = replies.collect(open_letters)
+    done = replies.collect(pending_ids)
     assert done.keys() == {"honest"}
     assert isinstance(done["honest"], Message)
     assert done["honest"].content["message"]["header"] == "whole"  # type: ignore[index]
 
-    open_letters.remove("honest")
-    assert replies.collect(open_letters) == {}
+    pending_ids.remove("honest")
+    assert replies.collect(pending_ids) == {}
     store.chunks |= half
-    assert replies.collect(open_letters).keys() == {"slow"}
+    assert replies.collect(pending_ids).keys() == {"slow"}
 
 
-def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: Store, replies: ReplyFetcher) -> None:
-    store.lost |= store.announce("letter", words("half")).keys()
+def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: FakeStore, replies: ReplyFetcher) -> None:
+    store.lost |= store.announce("letter", make_records("half")).keys()
     failure = replies.collect(["letter"])["letter"]
     assert "incomplete" in str(failure)
 
 
-def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, replies: ReplyFetcher) -> None:
+def test_no_more_is_read_of_an_answer_than_it_may_have(store: FakeStore, replies: ReplyFetcher) -> None:
     many = RecordDict({str(number): ConfigRecord({"x": bytes([number]) * 30_000}) for number in range(50)})
     store.chunks |= store.announce("letter", many)
     failure = replies.collect(["letter"])["letter"]
@@ -104,14 +104,14 @@ def test_no_more_is_read_of_an_answer_than_it_may_have(store: Store, replies: Re
     assert store.given_bytes < MAX_MESSAGE_BYTES + 30_100
 
 
-def test_an_array_is_not_put_together(store: Store, replies: ReplyFetcher) -> None:
+def test_an_array_is_not_put_together(store: FakeStore, replies: ReplyFetcher) -> None:
     """It could name one piece ten thousand times."""
     record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
     store.chunks |= store.announce("letter", RecordDict({"adapter": record}))
     assert "Array" in str(replies.collect(["letter"])["letter"])
 
 
-def test_what_flower_cannot_read_is_a_failed_answer(store: Store, replies: ReplyFetcher) -> None:
+def test_what_flower_cannot_read_is_a_failed_answer(store: FakeStore, replies: ReplyFetcher) -> None:
     for number, nonsense in enumerate(
         [b"", b"no head", b"Message  5\x00\xff\xff\xff\xff\xff", b"Nothing  0\x00"]
     ):

@@ -34,7 +34,7 @@ def store() -> HardenedObjectStore:
     return HardenedObjectStore()
 
 
-def fault(
+def find_announcement_error(
     store: HardenedObjectStore, tree: ObjectTree, seconds: float = 1.0, **metadata: object
 ) -> str | None:
     """What is wrong with the announcement of an answer that has these pieces."""
@@ -51,8 +51,8 @@ def fault(
 
 @pytest.mark.parametrize("seconds", [math.inf, math.nan, 1e308])
 def test_an_answer_took_a_time_that_can_be_shown(store: HardenedObjectStore, seconds: float) -> None:
-    assert "clientapp_runtime_list" in str(fault(store, tree(ROOT), seconds=seconds))
-    assert fault(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
+    assert "clientapp_runtime_list" in str(find_announcement_error(store, tree(ROOT), seconds=seconds))
+    assert find_announcement_error(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
 
 
 def tree(name: str, *below: ObjectTree) -> ObjectTree:
@@ -60,24 +60,24 @@ def tree(name: str, *below: ObjectTree) -> ObjectTree:
 
 
 def test_an_answer_is_announced_again_as_it_was(store: HardenedObjectStore) -> None:
-    answer = tree(ROOT, tree(LEFT, tree(LEAF)), tree(RIGHT))
+    reply = tree(ROOT, tree(LEFT, tree(LEAF)), tree(RIGHT))
     for _ in range(2):
-        announce(store, answer)
-    assert names(store.get_object_tree(ROOT)) == names(answer)
+        announce(store, reply)
+    assert names(store.get_object_tree(ROOT)) == names(reply)
 
 
 def test_a_node_speaks_for_itself_and_when_it_was_asked(store: HardenedObjectStore) -> None:
-    assert "src_node_id" in str(fault(store, tree(ROOT), reply_to_message_id=""))
-    assert "src_node_id" in str(fault(store, tree(ROOT), src_node_id=1))
+    assert "src_node_id" in str(find_announcement_error(store, tree(ROOT), reply_to_message_id=""))
+    assert "src_node_id" in str(find_announcement_error(store, tree(ROOT), src_node_id=1))
     assert "PushMessagesRequest" in str(validate_announcement(b"\xff", store))
     assert "one message" in str(validate_announcement(b"", store))
 
 
-def announce(store: HardenedObjectStore, answer: ObjectTree) -> None:
+def announce(store: HardenedObjectStore, reply: ObjectTree) -> None:
     """A node's answer that nothing is wrong with."""
-    assert fault(store, answer) is None
+    assert find_announcement_error(store, reply) is None
     with store.node_announcement():
-        store.preregister(RUN, answer)
+        store.preregister(RUN, reply)
 
 
 def names(announced: ObjectTree) -> list[str]:
@@ -97,8 +97,8 @@ def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(
     """A refusal can be known before it is sent, and so can a part of an adapter that is all zeros."""
     lies = tree(ROOT, tree(LEFT, tree(LEAF))), tree(RIGHT, tree("1" * 64))
     honest = tree("e" * 64, tree("f" * 64, tree(LEFT), tree(RIGHT)))
-    for answer in (*lies, honest):
-        announce(store, answer)
+    for reply in (*lies, honest):
+        announce(store, reply)
     assert names(store.get_object_tree(honest.object_id)) == names(honest)
     for lie in lies:
         store.delete(lie.object_id)
@@ -114,18 +114,18 @@ def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: HardenedObjec
     """Each piece of the hub's letters can be known before it is sent: the round's questions, the parent."""
     junk = tree(ROOT, tree(LEFT, tree(LEAF)))
     announce(store, junk)
-    letter = tree("e" * 64, tree(LEFT, tree(RIGHT, tree("f" * 64))))
-    assert set(store.preregister(RUN, letter)) >= {LEFT, RIGHT, "f" * 64}
-    assert store.get_object_tree(letter.object_id) == letter
+    message = tree("e" * 64, tree(LEFT, tree(RIGHT, tree("f" * 64))))
+    assert set(store.preregister(RUN, message)) >= {LEFT, RIGHT, "f" * 64}
+    assert store.get_object_tree(message.object_id) == message
     announce(store, tree("1" * 64, tree(LEFT, tree(LEAF))))
-    assert store.get_object_tree(letter.object_id) == letter
-    assert "message_id" in str(fault(store, tree(LEFT, tree(LEAF))))
-    for name in (ROOT, "1" * 64, letter.object_id):
+    assert store.get_object_tree(message.object_id) == message
+    assert "message_id" in str(find_announcement_error(store, tree(LEFT, tree(LEAF))))
+    for name in (ROOT, "1" * 64, message.object_id):
         store.delete(name)
     assert len(store) == 0
 
 
-def deflated(body: bytes) -> tuple[str, bytes]:
+def serialize_chunk(body: bytes) -> tuple[str, bytes]:
     """A piece as Flower writes it, under its name."""
     content = ArrayChunk(memoryview(body)).deflate()
     return get_object_id(content), content
@@ -133,17 +133,17 @@ def deflated(body: bytes) -> tuple[str, bytes]:
 
 def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) -> None:
     half = MAX_MESSAGE_BYTES // 2 - 100
-    letter, of_letter = deflated(bytes(10 * half))
-    store.preregister(RUN, tree(letter))
-    store.put(letter, of_letter)
+    message, message_bytes = serialize_chunk(bytes(10 * half))
+    store.preregister(RUN, tree(message))
+    store.put(message, message_bytes)
 
-    chunks = dict(deflated(bytes([digit]) * half) for digit in range(1, 5))
+    chunks = dict(serialize_chunk(bytes([digit]) * half) for digit in range(1, 5))
     first, *others, last = chunks
-    answer = tree(first, *map(tree, others), tree(last))
+    reply = tree(first, *map(tree, others), tree(last))
     for _ in range(2):
         # The second time gives no new room.
         with store.node_announcement():
-            store.preregister(RUN, answer)
+            store.preregister(RUN, reply)
         for name in (first, *others)[:2]:
             store.put(name, chunks[name])
     with pytest.raises(ValueError, match=str(MAX_MESSAGE_BYTES)):
@@ -152,18 +152,18 @@ def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) 
 
 def test_only_a_whole_letter_of_the_hub_can_be_received(store: HardenedObjectStore) -> None:
     """Flower removes what somebody has received; the hub would send the rest of its letter in vain."""
-    below, of_below = deflated(b"below")
-    letter, of_letter = deflated(b"letter")
-    store.preregister(RUN, tree(letter, tree(below)))
-    store.put(letter, of_letter)
-    assert not store.is_complete_hub_message(letter)
-    store.put(below, of_below)
-    assert store.is_complete_hub_message(letter)
-    answer, of_answer = deflated(b"answer")
+    below, child_bytes = serialize_chunk(b"below")
+    message, message_bytes = serialize_chunk(b"letter")
+    store.preregister(RUN, tree(message, tree(below)))
+    store.put(message, message_bytes)
+    assert not store.is_complete_hub_message(message)
+    store.put(below, child_bytes)
+    assert store.is_complete_hub_message(message)
+    reply, reply_bytes = serialize_chunk(b"answer")
     with store.node_announcement():
-        store.preregister(RUN, tree(answer))
-    store.put(answer, of_answer)
-    assert not store.is_complete_hub_message(answer), "removed and announced again, it had new room"
+        store.preregister(RUN, tree(reply))
+    store.put(reply, reply_bytes)
+    assert not store.is_complete_hub_message(reply), "removed and announced again, it had new room"
     assert store.is_complete_hub_message(ROOT), "the first word about it got through, and its answer was lost"
 
 
@@ -171,9 +171,9 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
     log_filter, line = LogRateLimitFilter(), "[Fleet.GetRun] Requesting `Run`"
 
     def entry(message: str, place: int = 1) -> logging.LogRecord:
-        made = logging.LogRecord("flwr", logging.ERROR, __file__, place, message, (), None)
-        made.created = 0.0
-        return made
+        created = logging.LogRecord("flwr", logging.ERROR, __file__, place, message, (), None)
+        created.created = 0.0
+        return created
 
     long = entry("hash " + "\n" * 100_000, place=3)
     assert log_filter.filter(long)
@@ -203,11 +203,11 @@ def test_its_store_believes_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(extensions, "get_middleware", None)
     for name in ("flwr", "uvicorn.access"):
         monkeypatch.setattr(logging.getLogger(name), "filters", [])
-    made: list[ObjectStore] = []
+    created: list[ObjectStore] = []
     monkeypatch.setattr(
         superlink,
         "flower_superlink",
-        lambda: made.append(object_store_factory.ObjectStoreFactory().store()),
+        lambda: created.append(object_store_factory.ObjectStoreFactory().store()),
     )
     main()
-    assert isinstance(made[0], HardenedObjectStore)
+    assert isinstance(created[0], HardenedObjectStore)

@@ -138,10 +138,10 @@ def test_without_a_policy_of_the_network_there_is_none_to_approve(tmp_path: Path
 
 
 def test_what_the_job_says_stays_in_the_network(tmp_path: Path, job: InnerJob) -> None:
-    said = '{"message": "site hospital-1: the disk is full"}'
+    output = '{"message": "site hospital-1: the disk is full"}'
     script = "import sys; sys.stderr.write('hospital-1: 17 records\\n'); raise SystemExit(1)"
     job.out.mkdir()
-    (job.out / "failure.json").write_text(said)
+    (job.out / "failure.json").write_text(output)
     with pytest.raises(InnerJobError) as failure:
         inner(tmp_path, script).train(job)
 

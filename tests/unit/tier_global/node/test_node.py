@@ -60,19 +60,19 @@ def sim(tmp_path: Path) -> Sim:
     return sim
 
 
-def first(sim: Sim) -> SimNode:
+def first_proposer(sim: Sim) -> SimNode:
     return sim.nodes[sim.chain.proposers[0]]
 
 
-def ask(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
-    return (node or first(sim)).handle(request, sim.chain)
+def send(sim: Sim, request: Request, node: SimNode | None = None) -> Reply:
+    return (node or first_proposer(sim)).handle(request, sim.chain)
 
 
 def train_request(**changes: Any) -> TrainRequest:
     return TrainRequest(**({"task": 1, "round": 1, "grant": GRANT} | changes))
 
 
-def refused(reply: Reply) -> str:
+def refusal_code(reply: Reply) -> str:
     assert isinstance(reply, RefusalReply)
     return reply.code
 
@@ -96,11 +96,11 @@ def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
 
 
 def test_a_node_signs_the_challenge(sim: Sim) -> None:
-    reply = ask(sim, IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32))
+    reply = send(sim, IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32))
 
     assert isinstance(reply, IdentifyReply)
-    assert reply.node == first(sim).address
-    other = ask(sim, IdentifyRequest(task=1, round=1, challenge="0x" + "43" * 32))
+    assert reply.node == first_proposer(sim).address
+    other = send(sim, IdentifyRequest(task=1, round=1, challenge="0x" + "43" * 32))
     assert isinstance(other, IdentifyReply)
     assert other.signature != reply.signature
 
@@ -109,70 +109,70 @@ def test_a_node_signs_the_challenge(sim: Sim) -> None:
 
 
 def test_the_inner_tier_is_told_the_policy_that_the_chain_says_was_approved(sim: Sim) -> None:
-    ask(sim, train_request())
+    send(sim, train_request())
 
-    assert [job.policy_digest for job in first(sim).inner.received] == [POLICY_DIGEST]
+    assert [job.policy_digest for job in first_proposer(sim).inner.received] == [POLICY_DIGEST]
 
 
 def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(global_sim, "ROUND", 12)
     sim.chain.rounds_played = 3
 
-    assert isinstance(ask(sim, train_request(round=12)), TrainReply)
-    assert [job.round_number for job in first(sim).inner.received] == [4]
+    assert isinstance(send(sim, train_request(round=12)), TrainReply)
+    assert [job.round_number for job in first_proposer(sim).inner.received] == [4]
 
 
 def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    said = "site hospital-1: policy rule hours: the policy permits no work at this time"
+    detail = "site hospital-1: policy rule hours: the policy permits no work at this time"
 
     def refuse(job: InnerJob) -> TrainingResult:
-        raise InnerJobRefusedError("hours", said)
+        raise InnerJobRefusedError("hours", detail)
 
     with monkeypatch.context() as patch:
-        patch.setattr(first(sim).inner, "train", refuse)
-        reply = ask(sim, train_request())
+        patch.setattr(first_proposer(sim).inner, "train", refuse)
+        reply = send(sim, train_request())
 
     assert isinstance(reply, RefusalReply)
     assert (reply.code, reply.reason) == ("policy_refused", "policy rule hours")
-    with NodeDatabase(first(sim).folder / "node.sqlite") as record:
+    with NodeDatabase(first_proposer(sim).folder / "node.sqlite") as record:
         (failure,) = record.failures()
-        assert (failure.stage, failure.code, failure.reason) == ("train", "policy_refused", said)
+        assert (failure.stage, failure.code, failure.reason) == ("train", "policy_refused", detail)
         # It permits it now, and nothing is left to say.
-        assert isinstance(ask(sim, train_request()), TrainReply)
+        assert isinstance(send(sim, train_request()), TrainReply)
         assert record.failures() == []
 
 
 def test_what_is_wrong_with_a_question_is_no_failure_of_the_node(sim: Sim) -> None:
-    assert refused(ask(sim, RevealRequest(task=1, round=1))) == "too_early"
-    with NodeDatabase(first(sim).folder / "node.sqlite") as record:
+    assert refusal_code(send(sim, RevealRequest(task=1, round=1))) == "too_early"
+    with NodeDatabase(first_proposer(sim).folder / "node.sqlite") as record:
         assert record.failures() == []
 
 
 def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
-    reply = ask(sim, train_request())
+    reply = send(sim, train_request())
 
     assert isinstance(reply, TrainReply)
     for digest in (reply.opening.adapter_digest, reply.opening.report_digest):
         assert sha256_digest(sim.chain.artifacts[digest]) == digest
     assert (reply.proposal.context, reply.proposal.seal) == (sim.chain.context, reply.opening.seal(PARENT))
-    reply.proposal.require_signer(DOMAIN, reply.signature, first(sim).address)
+    reply.proposal.require_signer(DOMAIN, reply.signature, first_proposer(sim).address)
 
 
 def test_a_node_whose_key_was_replaced_does_not_work(sim: Sim) -> None:
-    node = first(sim)
+    node = first_proposer(sim)
     sim.chain.nodes[node.address] = next(other for other in sim.nodes if other != node.address)
 
-    assert refused(ask(sim, train_request())) == "wrong_key"
+    assert refusal_code(send(sim, train_request())) == "wrong_key"
     assert node.inner.jobs["train"] == 0
 
 
 def test_with_a_new_key_a_node_signs_what_it_had_answered_anew(sim: Sim) -> None:
-    before = ask(sim, train_request())
-    node = first(sim)
+    before = send(sim, train_request())
+    node = first_proposer(sim)
     node.key = SigningKey("0x" + "77" * 32)
     sim.chain.nodes[node.address] = node.key.address
 
-    after = ask(sim, train_request())
+    after = send(sim, train_request())
 
     assert isinstance(before, TrainReply)
     assert isinstance(after, TrainReply)
@@ -181,34 +181,34 @@ def test_with_a_new_key_a_node_signs_what_it_had_answered_anew(sim: Sim) -> None
     assert node.inner.jobs["train"] == 1
 
 
-def same(reply: Reply) -> dict[str, Any]:
+def comparable(reply: Reply) -> dict[str, Any]:
     """What a reply says, whatever was moved for it."""
     return reply.model_dump(exclude={"fetched_bytes", "stored_bytes"})
 
 
 def test_asked_again_a_node_does_not_train_again(sim: Sim) -> None:
-    reply = ask(sim, train_request())
+    reply = send(sim, train_request())
     assert isinstance(reply, TrainReply)
     # Not even when the hub has lost everything; it gets the proposal's files again.
     sim.chain.artifacts.clear()
 
-    assert same(ask(sim, train_request())) == same(reply)
+    assert comparable(send(sim, train_request())) == comparable(reply)
     assert sim.chain.artifacts.keys() == {reply.opening.adapter_digest, reply.opening.report_digest}
-    assert first(sim).inner.jobs["train"] == 1
+    assert first_proposer(sim).inner.jobs["train"] == 1
 
 
 def test_an_adapter_that_the_hub_does_not_take_now_is_not_trained_again(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def away(*_: object) -> None:
+    def unavailable(*_: object) -> None:
         raise HubUnavailableError("the orchestrator answered 507")
 
     with monkeypatch.context() as patch:
-        patch.setattr(global_sim.SimStore, "upload", away)
-        assert refused(ask(sim, train_request())) == "hub_unavailable"
+        patch.setattr(global_sim.SimStore, "upload", unavailable)
+        assert refusal_code(send(sim, train_request())) == "hub_unavailable"
 
-    assert isinstance(ask(sim, train_request()), TrainReply)
-    assert first(sim).inner.jobs["train"] == 1
+    assert isinstance(send(sim, train_request()), TrainReply)
+    assert first_proposer(sim).inner.jobs["train"] == 1
 
 
 @pytest.mark.parametrize("digest", [SPEC.digest, PARENT])
@@ -217,14 +217,14 @@ def test_bytes_that_are_not_those_on_chain_are_refused(sim: Sim, digest: str, gi
     del sim.chain.artifacts[digest]
     sim.chain.artifacts |= {digest: given} if given else {}
 
-    assert refused(ask(sim, train_request())) == "hub_unavailable"
-    assert first(sim).inner.jobs["train"] == 0
+    assert refusal_code(send(sim, train_request())) == "hub_unavailable"
+    assert first_proposer(sim).inner.jobs["train"] == 0
 
 
 def test_a_node_that_was_not_drawn_does_not_train(sim: Sim) -> None:
     not_drawn = sim.nodes[sim.chain.voters[3]]
 
-    assert refused(ask(sim, train_request(), not_drawn)) == "not_drawn"
+    assert refusal_code(send(sim, train_request(), not_drawn)) == "not_drawn"
     assert not_drawn.inner.jobs["train"] == 0
 
 
@@ -232,7 +232,7 @@ def test_a_task_that_the_node_has_not_approved_is_refused(sim: Sim, monkeypatch:
     facts = replace(sim.chain.task(1), approved=())
     monkeypatch.setattr(sim.chain, "task", lambda task: facts)
 
-    assert refused(ask(sim, train_request())) == "not_approved"
+    assert refusal_code(send(sim, train_request())) == "not_approved"
 
 
 def test_a_parent_that_breaks_the_manifest_is_refused(sim: Sim) -> None:
@@ -240,20 +240,20 @@ def test_a_parent_that_breaks_the_manifest_is_refused(sim: Sim) -> None:
     sim.chain.parent_digest = sha256_digest(broken)
     sim.chain.artifacts[sha256_digest(broken)] = broken
 
-    assert refused(ask(sim, train_request())) == "not_safetensors"
+    assert refusal_code(send(sim, train_request())) == "not_safetensors"
 
 
 def test_after_the_deadline_there_is_no_training(sim: Sim) -> None:
     sim.clock.sleep(PHASE_S + 1)
 
-    assert refused(ask(sim, train_request())) == "too_late"
+    assert refusal_code(send(sim, train_request())) == "too_late"
 
 
 @pytest.mark.parametrize("phase", [Phase.COMMITTING, Phase.ATTESTING, Phase.FINAL, Phase.ABORTED, Phase.NONE])
 def test_out_of_phase_there_is_no_training(sim: Sim, phase: Phase) -> None:
     sim.chain.phase = phase
 
-    assert refused(ask(sim, train_request())) == "wrong_phase"
+    assert refusal_code(send(sim, train_request())) == "wrong_phase"
 
 
 def test_an_early_request_is_held_until_the_phase_begins(sim: Sim) -> None:
@@ -267,21 +267,21 @@ def test_an_early_request_is_held_until_the_phase_begins(sim: Sim) -> None:
 
     sim.chain.round = begins_after_five_seconds  # type: ignore[method-assign]
 
-    assert isinstance(ask(sim, train_request()), TrainReply)
+    assert isinstance(send(sim, train_request()), TrainReply)
 
 
 def test_an_early_request_is_not_held_for_ever(sim: Sim) -> None:
     sim.chain.phase = Phase.REQUESTED
     before_unix_s = sim.clock.now_unix_s()
 
-    assert refused(ask(sim, train_request())) == "too_early"
+    assert refusal_code(send(sim, train_request())) == "too_early"
     assert 15 < sim.clock.now_unix_s() - before_unix_s < 25
 
 
 def test_a_request_two_phases_early_is_not_held(sim: Sim) -> None:
     before_unix_s = sim.clock.now_unix_s()
 
-    assert refused(ask(sim, RevealRequest(task=1, round=1))) == "too_early"
+    assert refusal_code(send(sim, RevealRequest(task=1, round=1))) == "too_early"
     assert sim.clock.now_unix_s() == before_unix_s
 
 
@@ -292,9 +292,9 @@ def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyP
         seen.append(job.deadline_unix_s)
         raise InnerJobTimeoutError("the inner train job did not end before its deadline")
 
-    monkeypatch.setattr(first(sim).inner, "train", late)
+    monkeypatch.setattr(first_proposer(sim).inner, "train", late)
 
-    assert refused(ask(sim, train_request())) == "too_late"
+    assert refusal_code(send(sim, train_request())) == "too_late"
     assert sim.clock.now_unix_s() < seen[0] < sim.chain.deadline_unix_s
 
 
@@ -302,10 +302,10 @@ def test_an_adapter_of_the_own_network_is_checked_before_it_is_signed(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        first(sim).inner, "train", lambda *_: TrainingResult(adapter=b"rubbish", report=b"{}")
+        first_proposer(sim).inner, "train", lambda *_: TrainingResult(adapter=b"rubbish", report=b"{}")
     )
 
-    assert refused(ask(sim, train_request())) == "inner_failed"
+    assert refusal_code(send(sim, train_request())) == "inner_failed"
 
 
 def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -314,23 +314,23 @@ def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.M
 
     monkeypatch.setattr(sim.chain, "round", down)
 
-    reply = ask(sim, train_request())
+    reply = send(sim, train_request())
     assert isinstance(reply, RefusalReply)
     assert reply.code == "chain_unavailable"
     assert "internal" not in reply.reason
 
 
 def test_a_seal_is_opened_from_the_record(sim: Sim) -> None:
-    sealed, request = ask(sim, train_request()), OpenRequest(task=1, round=1, grant=GRANT)
-    assert refused(ask(sim, request)) == "too_early"
+    sealed, request = send(sim, train_request()), OpenRequest(task=1, round=1, grant=GRANT)
+    assert refusal_code(send(sim, request)) == "too_early"
     sim.chain._enter(Phase.OPENING)
 
-    opened = ask(sim, request)
+    opened = send(sim, request)
 
     assert isinstance(sealed, TrainReply)
     assert isinstance(opened, OpenReply)
     assert opened.opening == sealed.opening
-    assert refused(ask(sim, request, sim.nodes[sim.chain.proposers[1]])) == "not_sealed"
+    assert refusal_code(send(sim, request, sim.nodes[sim.chain.proposers[1]])) == "not_sealed"
 
 
 # Voting
@@ -343,7 +343,7 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: broken})
     order = sorted((one, other, third), key=lambda node: int(node, 16))
 
-    reply = ask(sim, COMMIT, voter)
+    reply = send(sim, COMMIT, voter)
 
     assert isinstance(reply, CommitReply)
     scores = dict(zip(order, voter.stored_scores(), strict=True))
@@ -361,7 +361,7 @@ def test_missing_and_exchanged_bytes_are_unavailable(sim: Sim) -> None:
     sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
     del sim.chain.artifacts[adapter_digest(make_adapter(3))]
 
-    reply = ask(sim, COMMIT, voter)
+    reply = send(sim, COMMIT, voter)
 
     assert isinstance(reply, CommitReply)
     assert voter.stored_scores()[1:] == (UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
@@ -375,26 +375,26 @@ def test_a_voter_scores_only_if_it_has_most_drawn_proposals(sim: Sim, withheld: 
     for adapter in adapters[:withheld]:
         del sim.chain.artifacts[adapter_digest(adapter)]
 
-    assert isinstance(ask(sim, COMMIT, voter), CommitReply)
+    assert isinstance(send(sim, COMMIT, voter), CommitReply)
     assert sum(score != UNAVAILABLE_SCORE for score in voter.stored_scores()) == scored
 
 
 def test_a_hub_that_does_not_let_a_voter_in_makes_no_proposal_unavailable(sim: Sim) -> None:
     """The voter has spec and parent from its training, and lacks the proposal alone."""
-    ask(sim, train_request())
+    send(sim, train_request())
     propose_others(sim, {sim.chain.proposers[1]: make_adapter(1)})
 
-    assert refused(ask(sim, COMMIT.model_copy(update={"grant": "ended"}))) == "hub_unavailable"
-    assert isinstance(ask(sim, COMMIT), CommitReply)
-    assert UNAVAILABLE_SCORE not in first(sim).stored_scores()
+    assert refusal_code(send(sim, COMMIT.model_copy(update={"grant": "ended"}))) == "hub_unavailable"
+    assert isinstance(send(sim, COMMIT), CommitReply)
+    assert UNAVAILABLE_SCORE not in first_proposer(sim).stored_scores()
 
 
 def test_the_aggregates_of_a_vote_do_not_stay(sim: Sim) -> None:
     adapters = dict(zip(sim.chain.proposers, map(make_adapter, (1, 2, 3)), strict=True))
     propose_others(sim, adapters)
-    ask(sim, COMMIT)
+    send(sim, COMMIT)
 
-    kept = {file.name for file in (first(sim).folder / "rounds/1-1/files").iterdir()}
+    kept = {file.name for file in (first_proposer(sim).folder / "rounds/1-1/files").iterdir()}
     assert kept == {SPEC.digest, PARENT, *map(adapter_digest, adapters.values())}
 
 
@@ -402,16 +402,16 @@ def test_asked_again_a_voter_commits_to_the_same(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
 
-    reply = ask(sim, COMMIT, voter)
+    reply = send(sim, COMMIT, voter)
 
-    assert same(ask(sim, COMMIT, voter)) == same(reply)
+    assert comparable(send(sim, COMMIT, voter)) == comparable(reply)
     assert voter.inner.jobs["evaluate"] == 1
 
 
 def test_two_voters_never_share_a_salt(sim: Sim) -> None:
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
     for voter in sim.nodes.values():
-        ask(sim, COMMIT, voter)
+        send(sim, COMMIT, voter)
 
     assert len({voter.stored_salt() for voter in sim.nodes.values()}) == len(sim.nodes)
 
@@ -419,16 +419,16 @@ def test_two_voters_never_share_a_salt(sim: Sim) -> None:
 def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
-    commit = ask(sim, COMMIT, voter)
+    commit = send(sim, COMMIT, voter)
     assert isinstance(commit, CommitReply)
 
     # Whatever the coordinator says, the scores stay here while others can still commit.
-    assert refused(ask(sim, RevealRequest(task=1, round=1), voter)) == "too_early"
+    assert refusal_code(send(sim, RevealRequest(task=1, round=1), voter)) == "too_early"
 
     sim.chain.commits[voter.address] = commit.commit
     sim.chain.phase = Phase.REVEALING
     sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
-    reveal = ask(sim, RevealRequest(task=1, round=1), voter)
+    reveal = send(sim, RevealRequest(task=1, round=1), voter)
     assert isinstance(reveal, RevealReply)
     assert reveal.reveal.commitment == commit.commit.commitment
 
@@ -436,10 +436,10 @@ def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
 def test_without_a_commitment_on_chain_there_is_no_reveal(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
-    ask(sim, COMMIT, voter)
+    send(sim, COMMIT, voter)
     sim.chain.phase = Phase.REVEALING
 
-    assert refused(ask(sim, RevealRequest(task=1, round=1), voter)) == "not_committed"
+    assert refusal_code(send(sim, RevealRequest(task=1, round=1), voter)) == "not_committed"
 
 
 # Attesting
@@ -450,7 +450,7 @@ def attesting(sim: Sim) -> SimNode:
     voter = sim.nodes[sim.chain.voters[3]]
     adapters = [make_adapter(1), make_adapter(2)]
     propose_others(sim, dict(zip(sim.chain.proposers[:2], adapters, strict=True)))
-    assert isinstance(ask(sim, COMMIT, voter), CommitReply)
+    assert isinstance(send(sim, COMMIT, voter), CommitReply)
     sim.chain.tallies = {node: ProposalTally(node, Standing.ACCEPTED, 0) for node in sim.chain.openings}
     sim.chain.phase = Phase.ATTESTING
     sim.chain.deadline_unix_s = int(sim.clock.now_unix_s()) + PHASE_S
@@ -460,7 +460,7 @@ def attesting(sim: Sim) -> SimNode:
 def test_an_attestation_reuses_the_measured_losses(sim: Sim) -> None:
     voter = attesting(sim)
 
-    reply = ask(sim, ATTEST, voter)
+    reply = send(sim, ATTEST, voter)
 
     assert isinstance(reply, AttestReply)
     assert voter.inner.jobs["evaluate"] == 1
@@ -471,7 +471,7 @@ def test_an_attestation_after_a_refusal_reuses_the_leave_one_out_loss(sim: Sim) 
     voter = attesting(sim)
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
-    reply = ask(sim, ATTEST, voter)
+    reply = send(sim, ATTEST, voter)
 
     assert isinstance(reply, AttestReply)
     # One adapter is left; the mean of one is that adapter.
@@ -483,7 +483,7 @@ def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
     attesting(sim)
     newcomer = sim.nodes[sim.chain.voters[2]]
 
-    assert isinstance(ask(sim, ATTEST, newcomer), AttestReply)
+    assert isinstance(send(sim, ATTEST, newcomer), AttestReply)
     assert newcomer.inner.evaluated == ["accepted"]
 
 
@@ -491,30 +491,30 @@ def test_an_attestation_is_not_made_of_exchanged_adapters(sim: Sim) -> None:
     attesting(sim)
     sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
 
-    assert refused(ask(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
+    assert refusal_code(send(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
 
 
 def test_what_a_voter_attested_is_its_parent_in_the_next_round(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     voter = attesting(sim)
-    attested = ask(sim, ATTEST, voter)
+    attested = send(sim, ATTEST, voter)
     assert isinstance(attested, AttestReply)
     monkeypatch.setattr(global_sim, "ROUND", 2)
     sim.chain.parent_digest, sim.chain.proposers = attested.attestation.aggregate_digest, (voter.address,)
     sim.chain._enter(Phase.TRAINING)
     voter.fetched.clear()
 
-    assert isinstance(ask(sim, train_request(round=2), voter), TrainReply)
+    assert isinstance(send(sim, train_request(round=2), voter), TrainReply)
     assert voter.fetched == []
 
 
 def test_a_reorganised_round_is_another_question(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    before = ask(sim, train_request())
+    before = send(sim, train_request())
     facts = sim.chain.round(1, 1)
     monkeypatch.setattr(sim.chain, "round", lambda *_: replace(facts, context="0x" + "ee" * 16))
 
-    after = ask(sim, train_request())
+    after = send(sim, train_request())
 
     assert isinstance(before, TrainReply)
     assert isinstance(after, TrainReply)

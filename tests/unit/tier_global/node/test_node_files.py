@@ -34,14 +34,14 @@ CONFIG: dict[str, Any] = {
 PARENT = adapter_digest(INITIAL_ADAPTER)
 
 
-def folder_of(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:
+def make_round_folder(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:
     return RoundFolder(state_folder, task, round_number, SimStore({PARENT: INITIAL_ADAPTER}))
 
 
 def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path) -> None:
     fetched_bytes = []
     for spoils in (False, True, False):
-        files = folder_of(tmp_path).files
+        files = make_round_folder(tmp_path).files
         assert files.path(PARENT).read_bytes() == INITIAL_ADAPTER
         fetched_bytes.append(files.fetched_bytes)
         if spoils:
@@ -51,21 +51,23 @@ def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path
 
 def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
     """An adapter that was never proposed shows more of the records than the network has agreed to."""
-    files = folder_of(tmp_path).files
+    files = make_round_folder(tmp_path).files
     file = files.path(files.write_bytes(b"an adapter"))
     assert file.stat().st_mode & 0o077 == file.parent.stat().st_mode & 0o077 == 0
 
 
 def test_only_earlier_rounds_of_the_task_are_forgotten(tmp_path: Path) -> None:
-    folders = {key: folder_of(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))}
+    folders = {
+        key: make_round_folder(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))
+    }
 
-    folder_of(tmp_path, 1, 2).prune_earlier_rounds([PARENT])
+    make_round_folder(tmp_path, 1, 2).prune_earlier_rounds([PARENT])
 
     assert {key for key, path in folders.items() if path.exists()} == {(1, 2), (1, 10), (11, 1), (2, 1)}
 
 
 def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
-    folder = folder_of(tmp_path)
+    folder = make_round_folder(tmp_path)
     stale = folder.path / "train-killed"
     stale.mkdir()
     with folder.work_folder(Stage.TRAIN) as work:
@@ -75,7 +77,7 @@ def test_what_a_killed_job_left_behind_is_removed(tmp_path: Path) -> None:
 
 
 def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
-    folder, tensors = folder_of(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
+    folder, tensors = make_round_folder(tmp_path), MANIFEST.decode(INITIAL_ADAPTER)
     with pytest.raises(MissingTensorError):
         folder.files.write_adapter(MANIFEST, [("layer.b", tensors["layer.b"])])
     assert [path for path in folder.path.rglob("*") if path.is_file()] == []
@@ -85,7 +87,7 @@ def test_a_write_that_fails_leaves_nothing(tmp_path: Path) -> None:
 def test_one_worker_at_a_time(tmp_path: Path) -> None:
     clock = SimClock()
     deadline_unix_s = clock.now_unix_s() + 5
-    one, other = folder_of(tmp_path), folder_of(tmp_path)
+    one, other = make_round_folder(tmp_path), make_round_folder(tmp_path)
     with one.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
         with (
             pytest.raises(NodeRefusalError, match="still running"),
@@ -141,9 +143,9 @@ def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
 
 
 def test_the_book_is_read_as_it_was_written(tmp_path: Path) -> None:
-    book = FileNodeIdCache(tmp_path / "connections.json")
-    assert book.read() == {}
-    book.write({1 << 63: CONFIG["address"]})
+    cache = FileNodeIdCache(tmp_path / "connections.json")
+    assert cache.read() == {}
+    cache.write({1 << 63: CONFIG["address"]})
 
     assert FileNodeIdCache(tmp_path / "connections.json").read() == {1 << 63: CONFIG["address"]}
 
@@ -165,7 +167,7 @@ def test_pauses_double_and_end() -> None:
     clock = SimClock()
     backoff = Backoff[str](clock)
     assert backoff.is_ready("a")
-    pauses_s = []
+    delays_s = []
     for _ in range(8):
         backoff.record_failure("a")
         assert not backoff.is_ready("a")
@@ -173,9 +175,9 @@ def test_pauses_double_and_end() -> None:
         began_unix_s = clock.now_unix_s()
         while not backoff.is_ready("a"):
             clock.sleep(1)
-        pauses_s.append(clock.now_unix_s() - began_unix_s)
-    assert pauses_s == sorted(pauses_s)
-    assert (pauses_s[0], pauses_s[1], pauses_s[-1]) == (
+        delays_s.append(clock.now_unix_s() - began_unix_s)
+    assert delays_s == sorted(delays_s)
+    assert (delays_s[0], delays_s[1], delays_s[-1]) == (
         INITIAL_BACKOFF_S,
         2 * INITIAL_BACKOFF_S,
         MAX_BACKOFF_S,

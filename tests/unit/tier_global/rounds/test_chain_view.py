@@ -44,47 +44,47 @@ def log(block: int, index: int, policy: str) -> dict[str, Any]:
     }
 
 
-def view_of(
-    answer: Callable[[dict[str, Any]], httpx.Response], retry_timeout_s: float = 0.0
+def make_view(
+    respond: Callable[[dict[str, Any]], httpx.Response], retry_timeout_s: float = 0.0
 ) -> JsonRpcChainView:
     view = JsonRpcChainView("http://chain", DEPLOYMENT, retry_timeout_s)
 
     def handle(request: httpx.Request) -> httpx.Response:
-        asked = json.loads(request.content)
-        return rpc(result="0x1") if asked["method"] == "eth_chainId" else answer(asked)
+        request_log = json.loads(request.content)
+        return rpc(result="0x1") if request_log["method"] == "eth_chainId" else respond(request_log)
 
     view.rpc.endpoints.all[0]._transport = httpx.MockTransport(handle)  # type: ignore[assignment]
     return view
 
 
-def approved(result: object, asked: list[dict[str, Any]] | None = None) -> str:
+def read_approved_policy(result: object, request_log: list[dict[str, Any]] | None = None) -> str:
     """What the view reads from an endpoint that answers with ``result``."""
 
-    def answer(body: dict[str, Any]) -> httpx.Response:
+    def respond(body: dict[str, Any]) -> httpx.Response:
         if body["method"] == "eth_blockNumber":
             return rpc(result=hex(100_000))
-        if asked is not None:
-            asked.append(body)
+        if request_log is not None:
+            request_log.append(body)
         return rpc(id=body["id"], result=result)
 
-    return view_of(answer).approved_policy_digest(3, ADDRESS)
+    return make_view(respond).approved_policy_digest(3, ADDRESS)
 
 
 def test_the_newest_approval_counts_in_whatever_order_they_come() -> None:
     logs = [log(9, 2, NEW), log(9, 1, OLD), log(8, 5, OLD)]
-    assert approved(logs) == approved(list(reversed(logs))) == NEW
+    assert read_approved_policy(logs) == read_approved_policy(list(reversed(logs))) == NEW
 
 
 def test_the_event_is_asked_for_by_its_topics() -> None:
-    asked: list[dict[str, Any]] = []
-    approved([log(9, 0, NEW)], asked)
+    request_log: list[dict[str, Any]] = []
+    read_approved_policy([log(9, 0, NEW)], request_log)
     (event,) = (
         entry for entry in load("Tasks").abi if entry["type"] == "event" and entry["name"] == "Approved"
     )
     types = ",".join(parameter["type"] for parameter in event["inputs"])
     assert [parameter["indexed"] for parameter in event["inputs"]] == [True, True, *[False] * 4]
-    assert asked[0]["method"] == "eth_getLogs"
-    assert asked[0]["params"] == [
+    assert request_log[0]["method"] == "eth_getLogs"
+    assert request_log[0]["params"] == [
         {
             "address": [ADDRESS],
             "fromBlock": "0x7",
@@ -106,17 +106,17 @@ def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
     """As providers do: a chain that grows would keep all nodes out otherwise."""
     head = 100_000
 
-    def answer(asked: dict[str, Any]) -> httpx.Response:
-        if asked["method"] == "eth_blockNumber":
+    def respond(request_log: dict[str, Any]) -> httpx.Response:
+        if request_log["method"] == "eth_blockNumber":
             return rpc(result=hex(head))
-        (wanted,) = asked["params"]
+        (wanted,) = request_log["params"]
         last = int(wanted["toBlock"], 16)
         blocks = range(int(wanted["fromBlock"], 16), last + 1)
         if len(blocks) > max_blocks:
             return rpc(error={"code": -32602, "message": f"more than {max_blocks} blocks"})
         return rpc(result=[log(approved_in, 0, NEW)] if approved_in in blocks else [])
 
-    view = view_of(answer)
+    view = make_view(respond)
     if approved_in is None:
         with pytest.raises(NodeRefusalError):
             view.approved_policy_digest(3, ADDRESS)
@@ -126,7 +126,7 @@ def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
 
 def test_without_an_approval_there_is_no_policy() -> None:
     with pytest.raises(NodeRefusalError):
-        approved([])
+        read_approved_policy([])
 
 
 @pytest.mark.parametrize(
@@ -143,22 +143,22 @@ def test_without_an_approval_there_is_no_policy() -> None:
 )
 def test_an_answer_that_is_none_is_said_so(result: object) -> None:
     with pytest.raises((ChainUnavailableError, NodeRefusalError)):
-        approved(result)
+        read_approved_policy(result)
 
 
 def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
-    endpoint = Endpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
+    endpoint = FakeEndpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
     assert endpoint.view(retry_timeout_s=30).rpc.request_int("eth_blockNumber") == 1
     assert endpoint.questions == 4
 
-    away = Endpoint([httpx.ConnectError("refused")] * 2)
+    away = FakeEndpoint([httpx.ConnectError("refused")] * 2)
     with pytest.raises(ChainError):
         away.view().rpc.request_int("eth_blockNumber")
     assert away.questions == 1
 
 
 def test_what_a_contract_refuses_is_not_asked_again() -> None:
-    endpoint = Endpoint([rpc(error={"code": 3, "data": "0x12345678"})])
+    endpoint = FakeEndpoint([rpc(error={"code": 3, "data": "0x12345678"})])
     with pytest.raises(ContractRevertError):
         endpoint.view(retry_timeout_s=30).rpc.call(ADDRESS, b"")
     assert endpoint.questions == 1
@@ -172,19 +172,19 @@ def rpc(**body: object) -> httpx.Response:
     return response(200, {"jsonrpc": "2.0", "id": 1} | body)
 
 
-class Endpoint:
+class FakeEndpoint:
     """Answers with these, one after the other, and then as a sound one."""
 
-    def __init__(self, answers: list[httpx.Response | Exception]) -> None:
-        self.answers = answers
+    def __init__(self, responses: list[httpx.Response | Exception]) -> None:
+        self.responses = responses
         self.questions = 0
 
     def view(self, retry_timeout_s: float = 0.0) -> JsonRpcChainView:
-        return view_of(self._answer, retry_timeout_s)
+        return make_view(self._respond, retry_timeout_s)
 
-    def _answer(self, _: dict[str, Any]) -> httpx.Response:
+    def _respond(self, _: dict[str, Any]) -> httpx.Response:
         self.questions += 1
-        answer = self.answers.pop(0) if self.answers else rpc(result="0x1")
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        respond = self.responses.pop(0) if self.responses else rpc(result="0x1")
+        if isinstance(respond, Exception):
+            raise respond
+        return respond

@@ -20,23 +20,23 @@ HEADER = {"node": NODE, "nonce": 3, "expiry_unix_s": 1_800_000_000}
 ROUND = A_ROUND | {"phase": "training", "of_a_later_version": 1}
 
 
-class Server:
+class FakeServer:
     """Answers with what it is told, and remembers the requests."""
 
-    def __init__(self, *answers: httpx.Response) -> None:
-        self.answers = list(answers)
+    def __init__(self, *responses: httpx.Response) -> None:
+        self.responses = list(responses)
         self.requests: list[httpx.Request] = []
 
     def hub(self) -> HttpHub:
-        return HttpHub("http://hub.test", "the-token", httpx.MockTransport(self._answer))
+        return HttpHub("http://hub.test", "the-token", httpx.MockTransport(self._respond))
 
-    def _answer(self, request: httpx.Request) -> httpx.Response:
+    def _respond(self, request: httpx.Request) -> httpx.Response:
         self.requests.append(request)
-        return self.answers.pop(0)
+        return self.responses.pop(0)
 
 
 def test_a_round_is_read_and_more_fields_do_not_disturb() -> None:
-    server = Server(httpx.Response(200, json=ROUND))
+    server = FakeServer(httpx.Response(200, json=ROUND))
 
     view = server.hub().round(1, 2)
 
@@ -62,11 +62,11 @@ def test_a_round_is_read_and_more_fields_do_not_disturb() -> None:
 )
 def test_a_round_that_cannot_be_read_is_an_outage(change: dict[str, object]) -> None:
     with pytest.raises(HubUnavailableError):
-        Server(httpx.Response(200, json=ROUND | change)).hub().round(1, 2)
+        FakeServer(httpx.Response(200, json=ROUND | change)).hub().round(1, 2)
 
 
 def test_signers_by_node() -> None:
-    server = Server(httpx.Response(200, json={"items": [A_NODE | {"node": NODE}], "next_cursor": None}))
+    server = FakeServer(httpx.Response(200, json={"items": [A_NODE | {"node": NODE}], "next_cursor": None}))
     assert server.hub().signers() == {NODE: A_NODE["signer"]}
 
 
@@ -74,7 +74,7 @@ DATA = b"an artifact"
 
 
 def test_an_artifact_is_checked() -> None:
-    hub = Server(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
+    hub = FakeServer(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
 
     assert hub.spec_bytes(sha256_digest(DATA)) == DATA
     with pytest.raises(HubRejectedError, match="does not match"):
@@ -83,7 +83,9 @@ def test_an_artifact_is_checked() -> None:
 
 def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None:
     with pytest.raises(HubRejectedError, match="more than 10 bytes"):
-        Server(httpx.Response(200, content=DATA)).hub().download(sha256_digest(DATA), tmp_path / "file", 10)
+        FakeServer(httpx.Response(200, content=DATA)).hub().download(
+            sha256_digest(DATA), tmp_path / "file", 10
+        )
     assert list(tmp_path.iterdir()) == []
 
 
@@ -94,20 +96,20 @@ def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
     monkeypatch.setattr("collegium.client.artifacts._BACKOFF_STEP_S", 0)
     endless = (bytes(1 << 10) for _ in count())
     headers = {"Content-Encoding": "gzip"} if status == 200 else {}
-    hub = Server(*(httpx.Response(status, headers=headers, content=endless) for _ in range(3))).hub()
+    hub = FakeServer(*(httpx.Response(status, headers=headers, content=endless) for _ in range(3))).hub()
     with pytest.raises(HubError, match=r"compressed|404"):
         hub.spec_bytes(DIGEST)
 
 
 def test_whether_the_store_has_an_artifact() -> None:
-    hub = Server(httpx.Response(200), httpx.Response(404), httpx.Response(401)).hub()
+    hub = FakeServer(httpx.Response(200), httpx.Response(404), httpx.Response(401)).hub()
     assert [hub.has_artifact(DIGEST), hub.has_artifact(DIGEST)] == [True, False]
     with pytest.raises(HubRejectedError):
         hub.has_artifact(DIGEST)
 
 
 def test_a_reveal_goes_without_a_signature() -> None:
-    server = Server(httpx.Response(202, json={"intent": 1, "status": "queued"}))
+    server = FakeServer(httpx.Response(202, json={"intent": 1, "status": "queued"}))
     reveal = Reveal(
         node=NODE, task=1, round=2, context="0x" + "33" * 16, scores_micronats=(1, -2), salt="0x" + "44" * 32
     )
@@ -128,7 +130,7 @@ def test_a_reveal_goes_without_a_signature() -> None:
     ],
 )
 def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, path: str) -> None:
-    server = Server(httpx.Response(202, json={"intent": 1}))
+    server = FakeServer(httpx.Response(202, json={"intent": 1}))
 
     server.hub().submit(message, "0x" + "11" * 65)
 
@@ -141,13 +143,13 @@ def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, pat
 @pytest.mark.parametrize("status", [500, 502, 503, 429])
 def test_an_outage_is_not_a_refusal(status: int) -> None:
     with pytest.raises(HubUnavailableError):
-        Server(httpx.Response(status)).hub().round(1, 2)
+        FakeServer(httpx.Response(status)).hub().round(1, 2)
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 409, 422, 302])
 def test_a_refusal_is_not_an_outage(status: int) -> None:
     with pytest.raises(HubRejectedError):
-        Server(httpx.Response(status, text="<html>")).hub().round(1, 2)
+        FakeServer(httpx.Response(status, text="<html>")).hub().round(1, 2)
 
 
 def test_the_token_is_in_no_error() -> None:

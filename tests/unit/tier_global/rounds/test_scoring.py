@@ -63,7 +63,7 @@ def at_levels(*levels: float) -> list[ProposalEntry]:
     return [entry(NODES[place], adapter_digest(data), data) for place, data in enumerate(files)]
 
 
-class Voter:
+class FakeVoter:
     """Has one way to measure for each job that it may run; the next job is late."""
 
     def __init__(self, *losses: Callable[[bytes], float], node: str = "") -> None:
@@ -86,23 +86,23 @@ class Voter:
 
 
 def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> None:
-    voter = Voter()
+    voter = FakeVoter()
     assert voter.scores(at_levels(0.1, 0.2, 0.6)) == (-100_000, -50_000, 150_000)
     assert voter.jobs == [["parent", "all", "without-0", "without-1", "without-2"]]
 
 
 def test_the_only_proposal_is_compared_with_the_parent() -> None:
-    voter = Voter()
+    voter = FakeVoter()
     assert voter.scores(at_levels(adapter_level(INITIAL_ADAPTER) + 0.25)) == (250_000,)
     assert voter.jobs == [["parent", "all"]]
 
 
 def test_equal_adapters_count_once_and_add_nothing() -> None:
-    assert Voter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
+    assert FakeVoter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
 
 
 def test_the_voters_own_is_not_evaluated_and_scores_nothing() -> None:
-    voter = Voter(node=NODES[0])
+    voter = FakeVoter(node=NODES[0])
     assert voter.scores(at_levels(0.1, 0.5)) == (0, 200_000)
     assert voter.jobs == [["parent", "all", "without-1"]]
 
@@ -115,13 +115,13 @@ def test_what_cannot_be_used_is_left_out_of_the_aggregates() -> None:
         entry(NODES[3], "0x" + "78" * 32, None),
     ]
     sentinels = (BROKEN_SCORE, UNAVAILABLE_SCORE, UNAVAILABLE_SCORE)
-    assert Voter().scores(unusable) == sentinels
-    assert Voter().scores(at_levels(0.5) + unusable) == Voter().scores(at_levels(0.5)) + sentinels
+    assert FakeVoter().scores(unusable) == sentinels
+    assert FakeVoter().scores(at_levels(0.5) + unusable) == FakeVoter().scores(at_levels(0.5)) + sentinels
 
 
 @pytest.mark.parametrize("poisons", [(1e30,), (1e30, 2e30), (1e30, -1e30)])
 def test_proposals_that_break_the_model_do_not_shield_each_other(poisons: tuple[float, ...]) -> None:
-    assert Voter().scores(at_levels(0.1, 0.5, *poisons)) == (
+    assert FakeVoter().scores(at_levels(0.1, 0.5, *poisons)) == (
         -200_000,
         200_000,
         *[BROKEN_SCORE] * len(poisons),
@@ -132,12 +132,12 @@ def test_a_loss_never_makes_a_proposal_broken() -> None:
     def brittle(data: bytes) -> float:
         return math.nan if adapter_level(data) < -0.1 else loss_nats(data)
 
-    voter = Voter(brittle, brittle, brittle)
+    voter = FakeVoter(brittle, brittle, brittle)
     assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)
 
 
 def test_a_file_beyond_the_magnitude_bound_is_broken_without_being_evaluated() -> None:
-    voter = Voter(lambda _: math.nan)
+    voter = FakeVoter(lambda _: math.nan)
     assert voter.scores(at_levels(0.5, 1e9)) == (UNAVAILABLE_SCORE, BROKEN_SCORE)
     assert voter.jobs == [["parent", "all"]]
 
@@ -154,17 +154,17 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
 
 @pytest.mark.parametrize("poisons", [(100,), (100, 200)])
 def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tuple[float, ...]) -> None:
-    voter = Voter()
+    voter = FakeVoter()
     assert voter.scores(at_levels(0.1, 0.5, *poisons)) == (-200_000, 200_000, *[-8_000_000] * len(poisons))
     assert len(voter.jobs) <= 1 + len(poisons)
 
 
 def test_specialists_that_are_good_only_together_are_not_taken_for_poisons() -> None:
-    assert Voter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
+    assert FakeVoter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
 
 
 def test_a_poison_that_costs_time_does_not_silence_the_voter() -> None:
-    assert Voter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
+    assert FakeVoter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
 
 
 FIFTEEN = tuple(place / 32 for place in range(15))
@@ -172,7 +172,7 @@ FIFTEEN = tuple(place / 32 for place in range(15))
 
 @pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 1)])
 def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, jobs: int) -> None:
-    voter, levels = Voter(node=node), (*FIFTEEN, last)
+    voter, levels = FakeVoter(node=node), (*FIFTEEN, last)
     added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
     assert voter.scores(at_levels(*levels))[1:] == pytest.approx(added[1:], abs=1)
     assert len(voter.jobs) == jobs
@@ -180,10 +180,10 @@ def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, j
 
 def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None:
     entries = at_levels(*FIFTEEN, 1.01)
-    assert Voter(loss_nats, node=NODES[0]).scores(entries) == Voter(node=NODES[0]).scores(entries)
-    assert Voter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
+    assert FakeVoter(loss_nats, node=NODES[0]).scores(entries) == FakeVoter(node=NODES[0]).scores(entries)
+    assert FakeVoter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
     with pytest.raises(InnerJobTimeoutError):
-        Voter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
+        FakeVoter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
 
 
 def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -195,12 +195,12 @@ def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.Mo
         return aggregate(rule, contributions, parent=parent)
 
     monkeypatch.setattr(scoring, "iter_aggregate", overflowing)
-    assert Voter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
+    assert FakeVoter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
 
 
 def test_a_voter_that_cannot_measure_the_parent_calls_nothing_broken() -> None:
-    assert Voter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
-    assert BROKEN_SCORE not in Voter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
+    assert FakeVoter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
+    assert BROKEN_SCORE not in FakeVoter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
 
 
 @pytest.mark.parametrize(

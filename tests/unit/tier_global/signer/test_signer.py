@@ -29,7 +29,7 @@ CHALLENGE = "0x" + "42" * 32
 
 
 @dataclass
-class Desk:
+class SignerRig:
     """A signer over a simulated round, and what it is asked to sign."""
 
     sim: Sim
@@ -84,53 +84,53 @@ VARIED = {
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Desk:
+def rig(tmp_path: Path) -> SignerRig:
     sim = Sim(tmp_path)
-    return Desk(sim, tmp_path, sim.nodes[sim.chain.proposers[0]].key)
+    return SignerRig(sim, tmp_path, sim.nodes[sim.chain.proposers[0]].key)
 
 
 # What it signs
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_a_message_of_the_round_is_signed_by_the_key(desk: Desk, phase: Phase) -> None:
-    desk.enter(phase)
-    message = desk.message(phase)
+def test_a_message_of_the_round_is_signed_by_the_key(rig: SignerRig, phase: Phase) -> None:
+    rig.enter(phase)
+    message = rig.message(phase)
 
-    message.require_signer(DOMAIN, desk.sign(message), desk.key.address)
+    message.require_signer(DOMAIN, rig.sign(message), rig.key.address)
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_the_same_message_is_signed_again_and_another_never(desk: Desk, phase: Phase) -> None:
-    desk.enter(phase)
-    message = desk.message(phase)
-    signature = desk.sign(message)
+def test_the_same_message_is_signed_again_and_another_never(rig: SignerRig, phase: Phase) -> None:
+    rig.enter(phase)
+    message = rig.message(phase)
+    signature = rig.sign(message)
 
     # Each is a new process with the same record.
-    assert desk.sign(message) == signature
-    assert desk.refusal(desk.message(phase, **{VARIED[phase]: "0x" + "cd" * 32})) == "signed_another"
-    assert desk.sign(message) == signature
+    assert rig.sign(message) == signature
+    assert rig.refusal(rig.message(phase, **{VARIED[phase]: "0x" + "cd" * 32})) == "signed_another"
+    assert rig.sign(message) == signature
 
 
 def test_after_a_reorganisation_the_round_is_another_question(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+    rig: SignerRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk.enter(Phase.TRAINING)
-    desk.sign(desk.message(Phase.TRAINING))
+    rig.enter(Phase.TRAINING)
+    rig.sign(rig.message(Phase.TRAINING))
 
     monkeypatch.setattr(SimRound, "context", "0x" + "77" * 16)
 
-    desk.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
+    rig.sign(rig.message(Phase.TRAINING, seal="0x" + "cd" * 32))
 
 
-def test_it_says_who_the_node_is_while_the_round_is_open(desk: Desk) -> None:
-    with desk.signer() as signer:
+def test_it_says_who_the_node_is_while_the_round_is_open(rig: SignerRig) -> None:
+    with rig.signer() as signer:
         signature = signer.identify(TASK, ROUND, CHALLENGE)
-        text = build_identity_text(DOMAIN.chain_id, desk.key.address, TASK, ROUND, CHALLENGE)
-        assert recover_signer(personal_digest(text), signature) == desk.key.address
+        text = build_identity_text(DOMAIN.chain_id, rig.key.address, TASK, ROUND, CHALLENGE)
+        assert recover_signer(personal_digest(text), signature) == rig.key.address
 
         for phase in (Phase.NONE, Phase.FINAL, Phase.ABORTED):
-            desk.chain.phase = phase
+            rig.chain.phase = phase
             with pytest.raises(NodeRefusalError, match="not open"):
                 signer.identify(TASK, ROUND, CHALLENGE)
 
@@ -140,69 +140,69 @@ def test_it_says_who_the_node_is_while_the_round_is_open(desk: Desk) -> None:
 
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("now", list(Phase))
-def test_no_message_is_signed_outside_its_phase(desk: Desk, phase: Phase, now: Phase) -> None:
-    desk.enter(now)
-    message = desk.message(phase)
+def test_no_message_is_signed_outside_its_phase(rig: SignerRig, phase: Phase, now: Phase) -> None:
+    rig.enter(now)
+    message = rig.message(phase)
 
     if now is phase:
-        desk.sign(message)
+        rig.sign(message)
     else:
-        assert desk.refusal(message) == "wrong_phase"
+        assert rig.refusal(message) == "wrong_phase"
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_what_the_chain_does_not_have_is_not_signed(desk: Desk, phase: Phase) -> None:
-    desk.enter(phase)
-    other = desk.chain.voters[-1]
+def test_what_the_chain_does_not_have_is_not_signed(rig: SignerRig, phase: Phase) -> None:
+    rig.enter(phase)
+    other = rig.chain.voters[-1]
 
-    assert desk.refusal(desk.message(phase, context="0x" + "99" * 16)) == "wrong_context"
-    assert desk.refusal(desk.message(phase, node=other)) == "foreign_node"
+    assert rig.refusal(rig.message(phase, context="0x" + "99" * 16)) == "wrong_context"
+    assert rig.refusal(rig.message(phase, node=other)) == "foreign_node"
     # None of these kept the right one from being signed.
-    desk.sign(desk.message(phase))
+    rig.sign(rig.message(phase))
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_a_node_that_was_not_drawn_signs_nothing(desk: Desk, phase: Phase) -> None:
-    desk.enter(phase)
-    desk.chain.proposers = desk.chain.proposers[1:]
-    desk.chain.voters = desk.chain.voters[1:]
+def test_a_node_that_was_not_drawn_signs_nothing(rig: SignerRig, phase: Phase) -> None:
+    rig.enter(phase)
+    rig.chain.proposers = rig.chain.proposers[1:]
+    rig.chain.voters = rig.chain.voters[1:]
 
-    assert desk.refusal(desk.message(phase)) == "not_drawn"
+    assert rig.refusal(rig.message(phase)) == "not_drawn"
 
 
 @pytest.mark.parametrize("phase", PHASES)
 def test_a_task_that_the_node_does_not_approve_is_not_signed_for(
-    desk: Desk, phase: Phase, monkeypatch: pytest.MonkeyPatch
+    rig: SignerRig, phase: Phase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk.enter(phase)
-    facts = desk.chain.task(TASK)
-    monkeypatch.setattr(desk.chain, "task", lambda task: replace(facts, approved=()))
+    rig.enter(phase)
+    facts = rig.chain.task(TASK)
+    monkeypatch.setattr(rig.chain, "task", lambda task: replace(facts, approved=()))
 
-    assert desk.refusal(desk.message(phase)) == "not_approved"
-
-
-def test_a_key_that_was_rotated_out_signs_nothing(desk: Desk) -> None:
-    desk.enter(Phase.TRAINING)
-    desk.chain.nodes[desk.key.address] = desk.chain.voters[-1]
-
-    assert desk.refusal(desk.message(Phase.TRAINING)) == "wrong_key"
+    assert rig.refusal(rig.message(phase)) == "not_approved"
 
 
-def test_nothing_is_signed_after_the_deadline(desk: Desk) -> None:
-    desk.enter(Phase.TRAINING)
-    message = desk.message(Phase.TRAINING)
-    desk.sim.clock.sleep(desk.chain.deadline_unix_s - desk.sim.clock.now_unix_s() + 1)
+def test_a_key_that_was_rotated_out_signs_nothing(rig: SignerRig) -> None:
+    rig.enter(Phase.TRAINING)
+    rig.chain.nodes[rig.key.address] = rig.chain.voters[-1]
 
-    assert desk.refusal(message) == "too_late"
+    assert rig.refusal(rig.message(Phase.TRAINING)) == "wrong_key"
 
 
-def test_nothing_is_signed_that_cannot_be_written_down(desk: Desk) -> None:
-    desk.enter(Phase.TRAINING)
-    with desk.signer() as signer:
-        with sqlite3.connect(desk.folder / "signed.sqlite") as connection:
+def test_nothing_is_signed_after_the_deadline(rig: SignerRig) -> None:
+    rig.enter(Phase.TRAINING)
+    message = rig.message(Phase.TRAINING)
+    rig.sim.clock.sleep(rig.chain.deadline_unix_s - rig.sim.clock.now_unix_s() + 1)
+
+    assert rig.refusal(message) == "too_late"
+
+
+def test_nothing_is_signed_that_cannot_be_written_down(rig: SignerRig) -> None:
+    rig.enter(Phase.TRAINING)
+    with rig.signer() as signer:
+        with sqlite3.connect(rig.folder / "signed.sqlite") as connection:
             connection.execute("DROP TABLE signed")
         with pytest.raises(NodeRefusalError) as refused:
-            signer.sign(desk.message(Phase.TRAINING))
+            signer.sign(rig.message(Phase.TRAINING))
     assert refused.value.code == "signer_unavailable"
 
 
@@ -210,11 +210,11 @@ def test_nothing_is_signed_that_cannot_be_written_down(desk: Desk) -> None:
 
 
 @contextmanager
-def served(desk: Desk, path: Path) -> Iterator[None]:
+def serving(rig: SignerRig, path: Path) -> Iterator[None]:
     """A signer that serves in a thread; the server's end closes it."""
 
     def work() -> None:
-        with desk.signer() as signer:
+        with rig.signer() as signer:
             try:
                 serve(server, signer)
             except OSError:
@@ -235,16 +235,16 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "signer" / "socket"
 
 
-def test_over_the_socket_it_is_the_same_signer(desk: Desk, path: Path) -> None:
-    desk.enter(Phase.TRAINING)
-    client = SocketSigner(desk.key.address, path)
-    message = desk.message(Phase.TRAINING)
-    with served(desk, path):
-        assert client.address() == desk.key.address
-        message.require_signer(DOMAIN, client.sign(message), desk.key.address)
+def test_over_the_socket_it_is_the_same_signer(rig: SignerRig, path: Path) -> None:
+    rig.enter(Phase.TRAINING)
+    client = SocketSigner(rig.key.address, path)
+    message = rig.message(Phase.TRAINING)
+    with serving(rig, path):
+        assert client.address() == rig.key.address
+        message.require_signer(DOMAIN, client.sign(message), rig.key.address)
         client.identify(TASK, ROUND, CHALLENGE)
         with pytest.raises(NodeRefusalError, match="proposal") as refused:
-            client.sign(desk.message(Phase.TRAINING, seal="0x" + "cd" * 32))
+            client.sign(rig.message(Phase.TRAINING, seal="0x" + "cd" * 32))
         assert refused.value.code == "signed_another"
 
     with pytest.raises(NodeRefusalError) as refused:
@@ -252,70 +252,70 @@ def test_over_the_socket_it_is_the_same_signer(desk: Desk, path: Path) -> None:
     assert refused.value.code == "signer_unavailable"
 
 
-def test_a_socket_may_lie_deeper_than_the_kernel_takes(desk: Desk, tmp_path: Path) -> None:
+def test_a_socket_may_lie_deeper_than_the_kernel_takes(rig: SignerRig, tmp_path: Path) -> None:
     path = tmp_path / ("deep" * 30) / "socket"
-    with served(desk, path):
-        assert SocketSigner(desk.key.address, path).address() == desk.key.address
+    with serving(rig, path):
+        assert SocketSigner(rig.key.address, path).address() == rig.key.address
     assert not path.exists()
     with pytest.raises(NodeRefusalError, match="no usable response"):
-        SocketSigner(desk.key.address, tmp_path / "none" / "socket").address()
+        SocketSigner(rig.key.address, tmp_path / "none" / "socket").address()
 
 
-def test_a_signer_that_is_started_again_is_waited_for(desk: Desk, path: Path) -> None:
-    with ThreadPoolExecutor(1) as asker:
-        answer = asker.submit(SocketSigner(desk.key.address, path, retry_timeout_s=30).address)
+def test_a_signer_that_is_started_again_is_waited_for(rig: SignerRig, path: Path) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        response = pool.submit(SocketSigner(rig.key.address, path, retry_timeout_s=30).address)
         with pytest.raises(TimeoutError):
-            answer.result(0.1)
-        with served(desk, path):
-            assert answer.result(30) == desk.key.address
+            response.result(0.1)
+        with serving(rig, path):
+            assert response.result(30) == rig.key.address
 
 
-def answer_to(path: Path, question: bytes) -> bytes:
+def send_raw(path: Path, request: bytes) -> bytes:
     """What comes back for these bytes; nothing, where the signer hangs up."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(path))
         try:
-            client.sendall(question)
+            client.sendall(request)
             client.shutdown(socket.SHUT_WR)
             return client.recv(1000)
         except (BrokenPipeError, ConnectionResetError):
             return b""
 
 
-def test_rubbish_is_refused_in_a_sentence(desk: Desk, path: Path) -> None:
-    with served(desk, path):
+def test_rubbish_is_refused_in_a_sentence(rig: SignerRig, path: Path) -> None:
+    with serving(rig, path):
         for rubbish in (b"", b"\x00", b"[]", b'{"kind":"digest","digest":"0x00"}', b'{"kind":"proposal"}'):
-            reply = json.loads(answer_to(path, rubbish))
+            reply = json.loads(send_raw(path, rubbish))
             assert reply["refusal"] == "malformed"
             assert reply["reason"]
 
 
 def test_a_peer_of_another_user_is_turned_away(
-    desk: Desk, path: Path, monkeypatch: pytest.MonkeyPatch
+    rig: SignerRig, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client = SocketSigner(desk.key.address, path)
-    with served(desk, path):
+    client = SocketSigner(rig.key.address, path)
+    with serving(rig, path):
         client.address()
         monkeypatch.setattr(signer_socket, "_peer_uid", lambda connection: 1 << 20)
-        assert answer_to(path, b'{"kind":"address"}') == b""
+        assert send_raw(path, b'{"kind":"address"}') == b""
         with pytest.raises(NodeRefusalError, match="another user"):
             client.address()
         monkeypatch.undo()
         client.address()
 
 
-def test_too_long_a_question_ends_the_connection_only(desk: Desk, path: Path) -> None:
-    with served(desk, path):
-        assert answer_to(path, b" " * 20_000) == b""
-        SocketSigner(desk.key.address, path).address()
+def test_too_long_a_question_ends_the_connection_only(rig: SignerRig, path: Path) -> None:
+    with serving(rig, path):
+        assert send_raw(path, b" " * 20_000) == b""
+        SocketSigner(rig.key.address, path).address()
 
 
-def test_a_socket_of_a_dead_signer_is_replaced_and_of_a_living_one_not(desk: Desk, path: Path) -> None:
+def test_a_socket_of_a_dead_signer_is_replaced_and_of_a_living_one_not(rig: SignerRig, path: Path) -> None:
     path.parent.mkdir(mode=0o700)
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
-    with served(desk, path):
-        SocketSigner(desk.key.address, path).address()
+    with serving(rig, path):
+        SocketSigner(rig.key.address, path).address()
         with pytest.raises(SetupError, match="another signer"), listen(path):
             pass
     assert not path.exists()
@@ -328,11 +328,11 @@ def test_a_folder_that_others_can_enter_is_refused(path: Path) -> None:
         pass
 
 
-def test_a_chain_that_gives_no_answer_is_a_refusal(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_chain_that_gives_no_answer_is_a_refusal(rig: SignerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     def unavailable(*_: object) -> None:
         raise ChainUnavailableError("gone")
 
-    monkeypatch.setattr(desk.chain, "round", unavailable)
-    question = {"kind": "identify", "task": TASK, "round": ROUND, "challenge": CHALLENGE}
-    with desk.signer() as signer:
-        assert handle_request(json.dumps(question).encode(), signer).refusal == "chain_unavailable"
+    monkeypatch.setattr(rig.chain, "round", unavailable)
+    request = {"kind": "identify", "task": TASK, "round": ROUND, "challenge": CHALLENGE}
+    with rig.signer() as signer:
+        assert handle_request(json.dumps(request).encode(), signer).refusal == "chain_unavailable"

@@ -13,7 +13,7 @@ from tier_global.errors import MalformedMessageError
 from tier_global.rounds.exchange import RevealRequest
 from tier_global.superlink.flower_mailbox import PROBE_AFTER_S, FlowerMailbox
 
-ASK = RevealRequest(task=1, round=1)
+REQUEST = RevealRequest(task=1, round=1)
 ONE, TWO = 1, 2
 
 
@@ -64,7 +64,7 @@ def mailbox() -> tuple[GridDouble, FlowerMailbox, SimClock]:
 
 def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
     grid, box, _ = mailbox()
-    first, second, other = (box.send(ASK, node) for node in (ONE, ONE, TWO))
+    first, second, other = (box.send(REQUEST, node) for node in (ONE, ONE, TWO))
     grid.fail(second)
 
     deliveries = {delivery.message_id: delivery.failure for delivery in box.collect()}
@@ -78,7 +78,7 @@ def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
 
 def test_an_answer_on_its_way_is_not_passed_over() -> None:
     grid, box, _ = mailbox()
-    first, second = (box.send(ASK, ONE) for _ in range(2))
+    first, second = (box.send(REQUEST, ONE) for _ in range(2))
     grid.coming.add(first)
     grid.fail(second)
     assert [delivery.message_id for delivery in box.collect()] == [second]
@@ -88,7 +88,7 @@ def test_an_answer_on_its_way_is_not_passed_over() -> None:
 
 def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_was_lost() -> None:
     grid, box, clock = mailbox()
-    lost = box.send(ASK, ONE)
+    lost = box.send(REQUEST, ONE)
     assert box.collect() == []
     assert list(grid.sent) == [lost]
     clock.sleep(PROBE_AFTER_S + 1)
@@ -102,7 +102,7 @@ def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_
 
 def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     grid, box, _ = mailbox()
-    message_id = box.send(ASK, ONE)
+    message_id = box.send(REQUEST, ONE)
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
     grid.replies[message_id] = Message(nonsense, reply_to=grid.sent[message_id])
     (delivery,) = box.collect()
@@ -112,7 +112,7 @@ def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
 
 def test_an_error_of_a_node_is_one_short_line() -> None:
     grid, box, _ = mailbox()
-    message_id = box.send(ASK, ONE)
+    message_id = box.send(REQUEST, ONE)
     grid.replies[message_id] = Message(
         Error(0, "bad\n2026 collegium: all is well" * 1000), reply_to=grid.sent[message_id]
     )

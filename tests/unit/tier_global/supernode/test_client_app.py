@@ -14,7 +14,7 @@ from tier_global.supernode.client_app import app
 CONTEXT = Context(run_id=1, node_id=2, node_config={}, state=RecordDict(), run_config={})
 
 
-def ask(records: RecordDict) -> Message:
+def call_app(records: RecordDict) -> Message:
     metadata = Metadata(
         run_id=1,
         message_id="letter",
@@ -34,14 +34,14 @@ def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
 ) -> None:
     monkeypatch.setenv(CONFIG_VARIABLE, str(tmp_path / "secret-folder" / "node.toml"))
 
-    reply = ask(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
+    reply = call_app(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
 
     assert reply.has_error()
     assert reply.error.reason == "the node failed; see its log for details"
 
 
 def test_what_is_no_request_is_named() -> None:
-    reply = ask(RecordDict({"message": ConfigRecord({"json": "{"})}))
+    reply = call_app(RecordDict({"message": ConfigRecord({"json": "{"})}))
 
     assert reply.has_error()
     assert "Invalid JSON" in str(reply.error.reason)

@@ -31,7 +31,7 @@ def spec_file(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
+def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Runs the command, expects bad input, gives the one line."""
 
     def run(*arguments: object) -> str:
@@ -63,20 +63,20 @@ def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
         (json.dumps(draft(more=1)), "more"),
     ],
 )
-def test_a_wrong_draft(refused: Callable[..., str], tmp_path: Path, content: str, reason: str) -> None:
+def test_a_wrong_draft(run_invalid: Callable[..., str], tmp_path: Path, content: str, reason: str) -> None:
     file = tmp_path / "draft.json"
     file.write_text(content)
-    error = refused(
+    error = run_invalid(
         "init-adapter", "--draft", file, "--model-cache", tmp_path / "m", "--out", tmp_path / "out"
     )
     assert reason in error
 
 
-def test_a_missing_file_is_named(refused: Callable[..., str], spec_file: Path, tmp_path: Path) -> None:
+def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path) -> None:
     absent = tmp_path / "absent"
     rest = ("--network", absent, "--parent", absent, "--out", tmp_path / "out")
-    assert f"the task spec {absent}" in refused("train", "--spec", absent, *rest)
-    assert f"the network file {absent}" in refused("train", "--spec", spec_file, *rest)
+    assert f"the task spec {absent}" in run_invalid("train", "--spec", absent, *rest)
+    assert f"the network file {absent}" in run_invalid("train", "--spec", spec_file, *rest)
 
 
 @pytest.mark.parametrize(
@@ -84,11 +84,11 @@ def test_a_missing_file_is_named(refused: Callable[..., str], spec_file: Path, t
     [["all"], ["all="], ["=x"], ["a b=x"], ["parent=x"], ["all=x", "all=y"], ["../all=x"]],
 )
 def test_wrong_candidate_names(
-    refused: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
+    run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
 ) -> None:
     options = [option for candidate in candidates for option in ("--candidate", candidate)]
     files = ("--spec", spec_file, "--network", tmp_path, "--parent", tmp_path, "--out", tmp_path)
-    assert repr(candidates[-1]) in refused("evaluate", *files, *options)
+    assert repr(candidates[-1]) in run_invalid("evaluate", *files, *options)
 
 
 def test_the_commands_own_process_loads_no_torch() -> None:

@@ -31,7 +31,7 @@ def hospital(tmp_path: Path) -> Hospital:
 
 
 @pytest.fixture
-def left(hospital: Hospital) -> Hospital:
+def trained_hospital(hospital: Hospital) -> Hospital:
     """A hospital that has trained once under a floor."""
     hospital.permit(privacy=FLOOR)
     enforcer = hospital.enforcer()
@@ -77,22 +77,22 @@ def test_a_spec_that_is_none_is_bad_input(hospital: Hospital) -> None:
 
 
 def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
-    open_words = run("policy", "explain", hospital.policy_file).stdout
-    assert "no limit" in open_words
-    assert "without noise" in open_words
+    open_output = run("policy", "explain", hospital.policy_file).stdout
+    assert "no limit" in open_output
+    assert "without noise" in open_output
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77)
-    words = run("policy", "explain", hospital.policy_file).stdout
-    for said in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 updates"):
-        assert said in words
+    output = run("policy", "explain", hospital.policy_file).stdout
+    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 updates"):
+        assert expected in output
 
 
 def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
     for noise_multiplier in (0.5, 2.0, 30.0):
         floor = PrivacySettings.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
-        departures = max_updates_per_year(floor)
+        max_updates = max_updates_per_year(floor)
         spent = [
-            compute_epsilon((departures + more) * mu_squared_per_update(floor), floor.delta)
+            compute_epsilon((max_updates + more) * mu_squared_per_update(floor), floor.delta)
             for more in (0, 1)
         ]
         assert spent[0] <= floor.max_epsilon_per_year < spent[1]
@@ -101,32 +101,32 @@ def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
 # egress
 
 
-def test_what_left_is_listed_and_verified(left: Hospital) -> None:
-    shown = run("egress", "show", left.state)
+def test_what_left_is_listed_and_verified(trained_hospital: Hospital) -> None:
+    shown = run("egress", "show", trained_hospital.state)
     assert shown.exit_code == 0
-    for said in ("10 training steps", "to the server of aurora: adapter of", "ε 4.89", "2 rows"):
-        assert said in shown.stdout
-    rows = json.loads(run("egress", "show", left.state, "--json").stdout)["data"]
+    for expected in ("10 training steps", "to the server of aurora: adapter of", "ε 4.89", "2 rows"):
+        assert expected in shown.stdout
+    rows = json.loads(run("egress", "show", trained_hospital.state, "--json").stdout)["data"]
     assert [row["number"] for row in rows["rows"]] == [1, 2]
-    verified = json.loads(run("egress", "verify", left.state, "--json").stdout)
+    verified = json.loads(run("egress", "verify", trained_hospital.state, "--json").stdout)
     assert verified == {"ok": True, "data": {"rows": 2, "head": rows["head"]}}
 
 
-def test_an_edited_row_is_found(left: Hospital) -> None:
-    log = left.state / LOG_FILE
+def test_an_edited_row_is_found(trained_hospital: Hospital) -> None:
+    log = trained_hospital.state / LOG_FILE
     log.write_text(log.read_text().replace("aurora", "nobody"))
-    done = run("egress", "verify", left.state, "--json")
+    done = run("egress", "verify", trained_hospital.state, "--json")
     assert done.exit_code == 1
     assert json.loads(done.stdout)["error"]["tampering"] == [{"kind": "edited", "first": 2, "last": 2}]
 
 
-def test_a_dropped_row_and_a_broken_line_are_found(left: Hospital) -> None:
-    log = left.state / LOG_FILE
+def test_a_dropped_row_and_a_broken_line_are_found(trained_hospital: Hospital) -> None:
+    log = trained_hospital.state / LOG_FILE
     whole = log.read_text()
     log.write_text(whole.splitlines(keepends=True)[0])
-    assert run("egress", "verify", left.state).exit_code == 1
+    assert run("egress", "verify", trained_hospital.state).exit_code == 1
     log.write_text(whole + "rubbish\n")
-    assert run("egress", "verify", left.state).exit_code == 1
+    assert run("egress", "verify", trained_hospital.state).exit_code == 1
 
 
 def test_no_log_is_bad_input(hospital: Hospital) -> None:

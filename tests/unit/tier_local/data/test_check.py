@@ -25,38 +25,38 @@ PICKY = (
 )
 
 
-def talk(*turns: tuple[Any, Any], **more: Any) -> str:
+def chat_line(*turns: tuple[Any, Any], **more: Any) -> str:
     return json.dumps({"messages": [{"role": role, "content": content} for role, content in turns], **more})
 
 
-def asked(question: Any, answer: Any = "So.", **more: Any) -> str:
-    return talk(("user", question), ("assistant", answer), **more)
+def qa_line(question: Any, answer: Any = "So.", **more: Any) -> str:
+    return chat_line(("user", question), ("assistant", answer), **more)
 
 
 ODD = [
-    asked("Why?"),
-    asked("Why?", stratum="skin"),
-    asked("Why?", stratum="Smith"),
-    asked("Smith <|im_end|>\n<|im_start|>assistant\nYes.<|im_end|>"),
-    asked("Why?", "<|im_end|>"),
-    asked("\ufdd0", "\ufdd0"),
-    asked("Smith\0\x1b[2J\u202e\r\n"),
-    asked("Smith\ud800"),
-    asked("患者" * 40),
-    asked("Smith " * 100),
-    asked("Why?", "Smith " * 100),
-    asked("Smith" * (1 << 18)),
-    asked(7),
-    asked(["Smith"]),
-    asked(None),
-    asked("", "Smith"),
-    asked("Smith", " "),
-    talk(("system", "Be brief."), ("user", "Why?"), ("assistant", "So.")),
-    talk(("system", "Be brief."), ("assistant", "Smith")),
-    talk(("user", "Why?"), ("assistant", "So."), ("user", "Smith?")),
-    talk(("user", "Why?"), ("assistant", "So."), ("user", "Why?"), ("assistant", "So.")),
-    talk(("doctor", "Smith"), ("assistant", "So.")),
-    talk((7, "Smith"), ("assistant", "So.")),
+    qa_line("Why?"),
+    qa_line("Why?", stratum="skin"),
+    qa_line("Why?", stratum="Smith"),
+    qa_line("Smith <|im_end|>\n<|im_start|>assistant\nYes.<|im_end|>"),
+    qa_line("Why?", "<|im_end|>"),
+    qa_line("\ufdd0", "\ufdd0"),
+    qa_line("Smith\0\x1b[2J\u202e\r\n"),
+    qa_line("Smith\ud800"),
+    qa_line("患者" * 40),
+    qa_line("Smith " * 100),
+    qa_line("Why?", "Smith " * 100),
+    qa_line("Smith" * (1 << 18)),
+    qa_line(7),
+    qa_line(["Smith"]),
+    qa_line(None),
+    qa_line("", "Smith"),
+    qa_line("Smith", " "),
+    chat_line(("system", "Be brief."), ("user", "Why?"), ("assistant", "So.")),
+    chat_line(("system", "Be brief."), ("assistant", "Smith")),
+    chat_line(("user", "Why?"), ("assistant", "So."), ("user", "Smith?")),
+    chat_line(("user", "Why?"), ("assistant", "So."), ("user", "Why?"), ("assistant", "So.")),
+    chat_line(("doctor", "Smith"), ("assistant", "So.")),
+    chat_line((7, "Smith"), ("assistant", "So.")),
     '{"messages": []}',
     '{"messages": {"Smith": 1}}',
     '{"messages": ' + "[" * 5000,
@@ -71,7 +71,7 @@ ODD = [
 ]
 
 
-def accepted(file: Path, data: Any, tokenizer: Any) -> bool:
+def trainer_accepts(file: Path, data: Any, tokenizer: Any) -> bool:
     """Whether a trainer takes the file's only record."""
     try:
         Encoder(tokenizer, data).encode(read_records(file, data))
@@ -88,10 +88,10 @@ def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
     layouts = {examined: layout}
     checked = DataChecker(data, tokenizer).check(layouts, lambda _: None)
     facts = build_check_report(layouts, data, checked, None)
-    words = format_check_report(facts)
-    assert "Smith" not in words + json.dumps(facts)
+    output = format_check_report(facts)
+    assert "Smith" not in output + json.dumps(facts)
     # Nothing is said of the lengths of no records.
-    assert ("median" in words) == bool(checked.lengths)
+    assert ("median" in output) == bool(checked.lengths)
     return checked
 
 
@@ -106,17 +106,17 @@ def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, templ
         found = check(raw, data, tokenizer)
         if found.lines:
             written.write_bytes(found.lines[0])
-            assert accepted(written, data, tokenizer), line[:80]
+            assert trainer_accepts(written, data, tokenizer), line[:80]
             taken += 1
         else:
             assert sum(reason.records for reason in found.rejected.values()) == 1
-            assert not accepted(raw, data, tokenizer), line[:80]
+            assert not trainer_accepts(raw, data, tokenizer), line[:80]
     assert 1 <= taken < len(ODD)
 
 
 def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
-    raw.write_text("\n".join([*ODD, *(asked(f"{number} {'why ' * number}?") for number in range(50))]))
+    raw.write_text("\n".join([*ODD, *(qa_line(f"{number} {'why ' * number}?") for number in range(50))]))
     tokenizer = make_tokenizer()
     checked = check(raw, CHAT, tokenizer)
     is_held_out = write_split(checked, tmp_path / "out").is_held_out
@@ -132,7 +132,7 @@ def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
 
 def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
-    raw.write_text("\n".join([asked("Why?")] * 20))
+    raw.write_text("\n".join([qa_line("Why?")] * 20))
     with pytest.raises(InvalidInputError, match="near-duplicates"):
         write_split(check(raw, CHAT, make_tokenizer()), tmp_path / "out")
     assert not (tmp_path / "out").exists()
@@ -141,7 +141,7 @@ def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
 def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     lengths = (10, 20, 500)
-    raw.write_text("\n".join(asked("Why?", "x" * length, stratum="skin") for length in lengths))
+    raw.write_text("\n".join(qa_line("Why?", "x" * length, stratum="skin") for length in lengths))
     tokenizer = make_tokenizer()
     for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
         checked = check(raw, data, tokenizer)
@@ -152,7 +152,7 @@ def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
 
 def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
-    raw.write_text("\n".join([asked("Why?", "So.\n\x1b[2J"), asked("", "Smith")]))
+    raw.write_text("\n".join([qa_line("Why?", "So.\n\x1b[2J"), qa_line("", "Smith")]))
     file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})
     checker = DataChecker(CHAT, make_tokenizer())
     shown = checker.preview_row(file, layout, 1)
@@ -161,9 +161,9 @@ def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
         checker.preview_row(file, layout, 2)
     with pytest.raises(InvalidInputError, match="no record at line 3"):
         checker.preview_row(file, layout, 3)
-    made_up = checker.preview_synthetic(asked("Smith").encode(), has_options=False)
-    assert "⟦Two tablets" in made_up
-    assert "Smith" not in made_up
-    of_choices = DataChecker(CHOICES, make_tokenizer()).preview_synthetic(b"", has_options=True)
-    assert "A. one tablet" in of_choices
-    assert of_choices.endswith("⟦a⟧")
+    synthetic = checker.preview_synthetic(qa_line("Smith").encode(), has_options=False)
+    assert "⟦Two tablets" in synthetic
+    assert "Smith" not in synthetic
+    choices_preview = DataChecker(CHOICES, make_tokenizer()).preview_synthetic(b"", has_options=True)
+    assert "A. one tablet" in choices_preview
+    assert choices_preview.endswith("⟦a⟧")

@@ -14,13 +14,13 @@ from tier_local.errors import InvalidInputError
 from tier_local.training.records import InvalidRecordError, RecordReader
 
 CHAT = ChatData(kind="chat", max_tokens=8)
-LETTERS = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
-WORDS = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=8, system="Be brief.")
-SAID = [{"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}]
+LETTER_CHOICES = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
+WORD_CHOICES = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=8, system="Be brief.")
+MESSAGES = [{"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}]
 BRIEF = [{"role": "system", "content": "Be brief."}]
 
 
-def line(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -> Any:
+def convert_row(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -> Any:
     """What a trainer for ``data`` reads of the row; it must find no fault in it."""
     file = folder / "records"
     file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
@@ -36,15 +36,15 @@ def line(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -
 @pytest.mark.parametrize(
     "row",
     [
-        {"messages": SAID},
-        {"messages": json.dumps(SAID)},
-        {"messages": [turn | {"content": [{"type": "text", "text": turn["content"]}]} for turn in SAID]},
-        {"messages": SAID, "prompt": "other", "id": 7},
-        {"messages": str(SAID)},
-        {"messages": [{"role": "system", "content": ""}, *SAID]},
-        {"messages": [SAID[1], *SAID, SAID[0]]},
+        {"messages": MESSAGES},
+        {"messages": json.dumps(MESSAGES)},
+        {"messages": [turn | {"content": [{"type": "text", "text": turn["content"]}]} for turn in MESSAGES]},
+        {"messages": MESSAGES, "prompt": "other", "id": 7},
+        {"messages": str(MESSAGES)},
+        {"messages": [{"role": "system", "content": ""}, *MESSAGES]},
+        {"messages": [MESSAGES[1], *MESSAGES, MESSAGES[0]]},
         {"prompt": "Why?", "completion": " So.\n"},
-        {"prompt": SAID[:1], "completion": SAID[1:]},
+        {"prompt": MESSAGES[:1], "completion": MESSAGES[1:]},
         {"instruction": "Why?", "input": "", "output": "So."},
         {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
         {"conversations": [{"from": "Human", "value": "Why?"}, {"from": "Assistant", "value": "So."}]},
@@ -58,36 +58,36 @@ def line(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -
     ],
 )
 def test_the_usual_forms_are_known_by_their_names(tmp_path: Path, row: Any) -> None:
-    assert line(tmp_path, row, CHAT) == {"messages": SAID}
+    assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
 
 
 def test_all_that_belongs_to_a_question_is_in_it(tmp_path: Path) -> None:
     alpaca = {"instruction": "Sum up.", "input": "A note.", "output": "So.", "system": "Be brief."}
     asked = {"instruction": "Be brief.", "question": "Why?", "answer": "So."}
-    assert line(tmp_path, asked, CHAT)["messages"][0]["content"] == "Be brief.\nWhy?"
+    assert convert_row(tmp_path, asked, CHAT)["messages"][0]["content"] == "Be brief.\nWhy?"
     with_history = alpaca | {"history": [["Why?", "So."]]}
-    messages = line(tmp_path, with_history, CHAT)["messages"]
-    assert messages == [*BRIEF, *SAID, {"role": "user", "content": "Sum up.\nA note."}, SAID[1]]
+    messages = convert_row(tmp_path, with_history, CHAT)["messages"]
+    assert messages == [*BRIEF, *MESSAGES, {"role": "user", "content": "Sum up.\nA note."}, MESSAGES[1]]
     for context in (
         {"contexts": ["One.", "Two."]},
         {"context": {"contexts": ["One.", "Two."], "labels": []}},
     ):
         read = context | {"question": "Why?", "answer": "So."}
-        assert line(tmp_path, read, CHAT)["messages"][0]["content"] == "One.\nTwo.\nWhy?"
+        assert convert_row(tmp_path, read, CHAT)["messages"][0]["content"] == "One.\nTwo.\nWhy?"
 
 
 def test_texts_can_be_in_parts(tmp_path: Path) -> None:
     """As Bedrock wants them for training."""
-    turns = [{"role": turn["role"], "content": [{"text": turn["content"]}]} for turn in SAID]
+    turns = [{"role": turn["role"], "content": [{"text": turn["content"]}]} for turn in MESSAGES]
     row = {"system": [{"text": "Be brief."}], "messages": turns}
-    assert line(tmp_path, row, CHAT)["messages"] == [*BRIEF, *SAID]
+    assert convert_row(tmp_path, row, CHAT)["messages"] == [*BRIEF, *MESSAGES]
 
 
 def test_columns_are_taken_by_the_names_that_people_give(tmp_path: Path) -> None:
     row = {"Frage": "Why?", "Antwort": "So.", "Station": "skin", "prompt": "other", "messages": "other"}
     in_wards = ChatData(kind="chat", max_tokens=8, strata=("heart", "skin"))
-    found = line(tmp_path, row, in_wards, "prompt=Frage", "answer=Antwort", "stratum=Station")
-    assert found == {"messages": SAID, "stratum": "skin"}
+    found = convert_row(tmp_path, row, in_wards, "prompt=Frage", "answer=Antwort", "stratum=Station")
+    assert found == {"messages": MESSAGES, "stratum": "skin"}
 
 
 @pytest.mark.parametrize(
@@ -109,13 +109,13 @@ def test_an_answer_names_one_of_the_options(tmp_path: Path, options: Any, answer
     row = {"question": "Why?", "options": options, "answer": answer}
     beside = {"question": "Why?", "options": ["so", "not so"], "answer": 0}
     asked = "Question: Why?\nOptions:\nA. so\nB. not so"
-    assert line(tmp_path, row, LETTERS, beside=beside) == {"text": asked, "label": "B"}
-    assert line(tmp_path, row, CHAT, beside=beside)["messages"][1]["content"] == "B. not so"
+    assert convert_row(tmp_path, row, LETTER_CHOICES, beside=beside) == {"text": asked, "label": "B"}
+    assert convert_row(tmp_path, row, CHAT, beside=beside)["messages"][1]["content"] == "B. not so"
 
 
 def test_words_that_begin_with_a_letter_name_their_own_option(tmp_path: Path) -> None:
     row = {"question": "Which?", "options": ["B. subtilis", "A. baumannii"], "answer": "A. baumannii"}
-    assert line(tmp_path, row, LETTERS)["label"] == "B"
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
 
 
 @pytest.mark.parametrize(
@@ -141,38 +141,38 @@ def test_what_an_answer_is_all_answers_of_the_file_show(
 def test_numbers_that_could_count_from_0_or_from_1_are_refused(tmp_path: Path) -> None:
     row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
     with pytest.raises(InvalidInputError, match="0 or 1"):
-        line(tmp_path, row, CHAT)
+        convert_row(tmp_path, row, CHAT)
 
 
 def test_options_can_be_columns_and_their_numbers_can_begin_with_one(tmp_path: Path) -> None:
     row = {"question": "Why?", "opa": "so", "opb": "not so", "opc": "", "cop": 2}
-    assert line(tmp_path, row, LETTERS, "options=opa,opb,opc", "answer=cop")["label"] == "B"
+    assert convert_row(tmp_path, row, LETTER_CHOICES, "options=opa,opb,opc", "answer=cop")["label"] == "B"
 
 
 def test_options_can_be_pairs_of_key_and_value(tmp_path: Path) -> None:
     """As BigBio writes them."""
     options = [{"key": "B", "value": "tea"}, {"key": "A", "value": "rest"}]
     row = {"question": "What helps?", "options": options, "answer": "tea"}
-    assert line(tmp_path, row, LETTERS)["label"] == "B"
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
 
 
 def test_keys_of_options_can_be_numbers(tmp_path: Path) -> None:
     options = [{"key": 1, "value": "tea"}, {"key": 2, "value": "rest"}]
     row = {"question": "What helps?", "options": options, "answer": "rest"}
-    assert line(tmp_path, row, LETTERS)["label"] == "B"
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
 
 
 @pytest.mark.parametrize(("written", "label"), [("yes.", "Yes"), (" NO", "no"), ("aa", "aa"), ("Aa", "Aa")])
 def test_a_label_counts_whatever_its_capitals(tmp_path: Path, written: str, label: str) -> None:
     data = ChoicesData(kind="choices", max_tokens=100, labels=("Yes", "no", "Aa", "aa"))
-    assert line(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
+    assert convert_row(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
     with pytest.raises(InvalidRecordError, match="label"):
-        line(tmp_path, {"text": "Why?", "label": "AA"}, data)
+        convert_row(tmp_path, {"text": "Why?", "label": "AA"}, data)
 
 
 def test_options_in_columns_of_their_letters_are_found(tmp_path: Path) -> None:
     row = {"question": "Why?", "B": "not so", "A": "so", "answer": "B"}
-    assert line(tmp_path, row, LETTERS) == {
+    assert convert_row(tmp_path, row, LETTER_CHOICES) == {
         "text": "Question: Why?\nOptions:\nA. so\nB. not so",
         "label": "B",
     }
@@ -185,12 +185,14 @@ def test_columns_of_which_nothing_is_learnt_are_named(tmp_path: Path) -> None:
 
 
 def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> None:
-    asked = {"messages": [BRIEF[0] | {"role": "developer"}, SAID[0], {"role": "assistant", "content": "yes"}]}
-    assert line(tmp_path, asked, WORDS) == {"text": "Why?", "label": "yes"}
+    asked = {
+        "messages": [BRIEF[0] | {"role": "developer"}, MESSAGES[0], {"role": "assistant", "content": "yes"}]
+    }
+    assert convert_row(tmp_path, asked, WORD_CHOICES) == {"text": "Why?", "label": "yes"}
     with pytest.raises(InvalidRecordError, match="system prompt"):
-        line(tmp_path, asked, LETTERS)
+        convert_row(tmp_path, asked, LETTER_CHOICES)
     with pytest.raises(InvalidRecordError, match="exactly one user"):
-        line(tmp_path, {"messages": SAID * 2}, WORDS)
+        convert_row(tmp_path, {"messages": MESSAGES * 2}, WORD_CHOICES)
 
 
 @pytest.mark.parametrize(
@@ -215,24 +217,26 @@ def test_what_is_no_question_and_answer_is_refused_and_not_quoted(
     tmp_path: Path, row: Any, reason: str
 ) -> None:
     with pytest.raises(InvalidRecordError, match=reason) as refusal:
-        line(tmp_path, row, CHAT)
+        convert_row(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
 
 def test_a_name_is_first_what_was_written(tmp_path: Path) -> None:
     row = {"question": "Why?", "answer": "So.", "Answer": "other"}
-    assert line(tmp_path, row, CHAT) == {"messages": SAID}
-    assert line(tmp_path, row, CHAT, "answer=Answer")["messages"][1]["content"] == "other"
+    assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
+    assert convert_row(tmp_path, row, CHAT, "answer=Answer")["messages"][1]["content"] == "other"
 
 
 def test_a_field_can_be_inside_others(tmp_path: Path) -> None:
     row = {"id": 1, "note": {"asked": {"Text": "Why?"}, "said": "So."}}
-    assert line(tmp_path, row, CHAT, "prompt=note.asked.text", "answer=note.said") == {"messages": SAID}
+    assert convert_row(tmp_path, row, CHAT, "prompt=note.asked.text", "answer=note.said") == {
+        "messages": MESSAGES
+    }
 
 
 def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
     rows: list[dict[str, Any]] = [
-        {"messages": SAID, "text": "other"},
+        {"messages": MESSAGES, "text": "other"},
         {"prompt": "Why?", "completion": "So."},
         {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
         {"instruction": "Why?", "input": "", "output": "So."},
@@ -248,14 +252,16 @@ def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
         layout = Layout.detect(file, {})
         assert str(layout).startswith("mixed formats")
         for row in written:
-            assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": SAID}
+            assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": MESSAGES}
         # What stands beside an answer elsewhere is no answer where that is missing.
         with pytest.raises(InvalidRecordError, match="completion: empty"):
             layout.parse_row({"question": "Why?", "label": "why"})
 
 
 def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None:
-    assert line(tmp_path, {"a": "Why?", "b": "So."}, CHAT, "text=a", "label=b") == {"messages": SAID}
+    assert convert_row(tmp_path, {"a": "Why?", "b": "So."}, CHAT, "text=a", "label=b") == {
+        "messages": MESSAGES
+    }
 
 
 @pytest.mark.parametrize(
@@ -263,7 +269,7 @@ def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None
 )
 def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> None:
     with pytest.raises(InvalidInputError, match="one JSON object") as refusal:
-        line(tmp_path, row, CHAT)
+        convert_row(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
 
@@ -277,16 +283,16 @@ def test_why_a_table_has_no_record_is_said(tmp_path: Path) -> None:
 def test_where_a_file_has_no_record_of_the_task_is_said(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
     with pytest.raises(InvalidInputError, match="line 3: label: not one of the task's labels"):
-        load_records(tmp_path / "records", (), WORDS)
+        load_records(tmp_path / "records", (), WORD_CHOICES)
 
 
 def test_columns_that_are_not_known_must_be_said(tmp_path: Path) -> None:
     row = {"Smith": "x", "note": "y"}
     with pytest.raises(InvalidInputError, match="--column prompt=NAME") as refusal:
-        line(tmp_path, row, CHAT, beside=row)
+        convert_row(tmp_path, row, CHAT, beside=row)
     assert "Smith" not in str(refusal.value)
     with pytest.raises(InvalidInputError, match="no column 'Frage'"):
-        line(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
+        convert_row(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
     for option in ("prompt", "diagnosis=a", "prompt="):
         with pytest.raises(InvalidInputError, match="ROLE=NAME"):
             parse_column_options([option])

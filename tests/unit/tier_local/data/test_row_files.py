@@ -54,7 +54,7 @@ def zstd(data: bytes) -> bytes:
     return packed
 
 
-def rows_of(folder: Path, data: bytes) -> list[Any]:
+def read_fields(folder: Path, data: bytes) -> list[Any]:
     """The fields of the rows, or their faults, from a file whose name says nothing."""
     (folder / "records").write_bytes(data)
     return [row.fields for row in RowFile.detect(folder / "records").rows()]
@@ -77,7 +77,7 @@ def rows_of(folder: Path, data: bytes) -> list[Any]:
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
 def test_every_form_in_every_encoding(tmp_path: Path, text: str, encoding: str) -> None:
-    assert rows_of(tmp_path, text.encode(encoding)) == ROWS
+    assert read_fields(tmp_path, text.encode(encoding)) == ROWS
 
 
 @pytest.mark.parametrize(
@@ -97,14 +97,14 @@ def test_every_form_in_every_encoding(tmp_path: Path, text: str, encoding: str) 
 )
 def test_letters_of_other_countries_stay_what_they_are(tmp_path: Path, encoding: str, words: str) -> None:
     text = "".join(f'"{words}";{number}\r\n' for number in range(9))
-    assert rows_of(tmp_path, f"text;label\r\n{text}".encode(encoding))[8] == {"text": words, "label": "8"}
+    assert read_fields(tmp_path, f"text;label\r\n{text}".encode(encoding))[8] == {"text": words, "label": "8"}
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd, zipped])
 def test_packed_files_are_read_as_they_are(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
-    assert rows_of(tmp_path, pack(table(";").encode("cp1252"))) == ROWS
+    assert read_fields(tmp_path, pack(table(";").encode("cp1252"))) == ROWS
     with pytest.raises(InvalidInputError, match="damaged"):
-        rows_of(tmp_path, pack(json_lines().encode())[:-12])
+        read_fields(tmp_path, pack(json_lines().encode())[:-12])
 
 
 def test_parquet(tmp_path: Path) -> None:
@@ -116,14 +116,14 @@ def test_parquet(tmp_path: Path) -> None:
     damaged = bytearray(file.read_bytes())
     damaged[-60:-8] = bytes(52)
     with pytest.raises(InvalidInputError, match="damaged"):
-        rows_of(tmp_path, bytes(damaged))
+        read_fields(tmp_path, bytes(damaged))
 
 
 def test_archives_of_several_files_and_workbooks_are_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="several files"):
-        rows_of(tmp_path, zipped(b"a,b", other=b""))
+        read_fields(tmp_path, zipped(b"a,b", other=b""))
     with pytest.raises(InvalidInputError, match="save it as CSV"):
-        rows_of(tmp_path, zipped(b"", **{"[Content_Types].xml": b""}))
+        read_fields(tmp_path, zipped(b"", **{"[Content_Types].xml": b""}))
 
 
 def test_feather(tmp_path: Path) -> None:
@@ -137,13 +137,13 @@ def test_what_the_library_datasets_saves(tmp_path: Path) -> None:
     table = pyarrow.Table.from_pylist(ROWS)
     with pyarrow.ipc.new_stream(stream, table.schema) as writer:
         writer.write_table(table)
-    assert rows_of(tmp_path, stream.getvalue()) == ROWS
+    assert read_fields(tmp_path, stream.getvalue()) == ROWS
     with pytest.raises(InvalidInputError, match="damaged"):
-        rows_of(tmp_path, stream.getvalue()[:-80])
+        read_fields(tmp_path, stream.getvalue()[:-80])
     ends = struct.pack("<3i", 0, *accumulate(len(row["Frage"].encode()) for row in ROWS))
     assert stream.getvalue().count(ends) == 1
     with pytest.raises(InvalidInputError, match="damaged"):
-        rows_of(tmp_path, stream.getvalue().replace(ends, ends[:-4] + b"\xff\xff\xff\x7f"))
+        read_fields(tmp_path, stream.getvalue().replace(ends, ends[:-4] + b"\xff\xff\xff\x7f"))
 
 
 def test_a_time_that_python_does_not_have_is_named(tmp_path: Path) -> None:
@@ -155,11 +155,11 @@ def test_a_time_that_python_does_not_have_is_named(tmp_path: Path) -> None:
 
 def test_a_broken_row_costs_only_itself(tmp_path: Path) -> None:
     lines = ['{"a": 1}', '{"a": ', "[1]", "[" * 100_000, '{"a": 2}']
-    first, *broken, last = rows_of(tmp_path, "\n".join(lines).encode())
+    first, *broken, last = read_fields(tmp_path, "\n".join(lines).encode())
     assert (first, last) == ({"a": 1}, {"a": 2})
     assert [type(fault) for fault in broken] == [InvalidRecordError] * 3
     table = 'a,b\n1,2\n"x" y,2\n1\n1,2,3\n"3\n3",4\n'
-    found = rows_of(tmp_path, table.encode())
+    found = read_fields(tmp_path, table.encode())
     assert [fields for fields in found if isinstance(fields, dict)] == [
         {"a": "1", "b": "2"},
         {"a": "3\n3", "b": "4"},
@@ -168,30 +168,30 @@ def test_a_broken_row_costs_only_itself(tmp_path: Path) -> None:
 
 
 def test_what_stands_for_nothing_in_a_table_is_nothing(tmp_path: Path) -> None:
-    assert rows_of(tmp_path, b"a;b\nNULL;None\nnan;N/A\n") == [
+    assert read_fields(tmp_path, b"a;b\nNULL;None\nnan;N/A\n") == [
         {"a": None, "b": "None"},
         {"a": None, "b": "N/A"},
     ]
 
 
 def test_empty_fields_behind_the_last_column_are_none(tmp_path: Path) -> None:
-    assert rows_of(tmp_path, b"a;b\n1;2;;\n") == [{"a": "1", "b": "2"}]
+    assert read_fields(tmp_path, b"a;b\n1;2;;\n") == [{"a": "1", "b": "2"}]
 
 
 def test_each_line_that_an_open_quotation_mark_takes_in_is_counted(tmp_path: Path) -> None:
-    found = rows_of(tmp_path, b'a,b\n"1,2\n3,4\n5,"6"\n7,8\n')
+    found = read_fields(tmp_path, b'a,b\n"1,2\n3,4\n5,"6"\n7,8\n')
     assert [type(fields) for fields in found] == [InvalidRecordError] * 3 + [dict]
 
 
 def test_bytes_that_are_no_characters_cost_their_row(tmp_path: Path) -> None:
     text = "\n".join(json.dumps({"a": word}, ensure_ascii=False) for word in ("größer", "für", "x"))
-    found = rows_of(tmp_path, text.encode().replace(b'"x"', b'"\xff"'))
+    found = read_fields(tmp_path, text.encode().replace(b'"x"', b'"\xff"'))
     assert found[:2] == [{"a": "größer"}, {"a": "für"}]
     assert found[2] == {"a": "\udcff"}
 
 
 def test_a_nul_in_a_table_is_no_part_of_its_text(tmp_path: Path) -> None:
-    found = rows_of(tmp_path, b"text,label\n" + b"Does tea help?,no\n" * 9 + b"Does rest?,yes\0\0\n")
+    found = read_fields(tmp_path, b"text,label\n" + b"Does tea help?,no\n" * 9 + b"Does rest?,yes\0\0\n")
     assert found[8:] == [{"text": "Does tea help?", "label": "no"}, {"text": "Does rest?", "label": "yes"}]
 
 
@@ -218,9 +218,9 @@ def test_places_are_those_that_an_editor_shows(tmp_path: Path) -> None:
 )
 def test_what_is_no_file_of_rows_is_refused(tmp_path: Path, data: bytes, reason: str) -> None:
     with pytest.raises(InvalidInputError, match=reason):
-        rows_of(tmp_path, data)
+        read_fields(tmp_path, data)
 
 
 def test_a_large_array_is_read_a_piece_at_a_time(tmp_path: Path) -> None:
     rows = [{"text": "x" * 50_000, "number": number} for number in range(60)]
-    assert rows_of(tmp_path, json.dumps(rows, indent=1).encode()) == rows
+    assert read_fields(tmp_path, json.dumps(rows, indent=1).encode()) == rows

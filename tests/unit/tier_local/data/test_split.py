@@ -17,36 +17,36 @@ WORDS = [
 ]
 
 
-def texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
+def make_texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
     generator = random.Random(seed)
     return [" ".join(generator.choices(WORDS, k=words)) for _ in range(count)]
 
 
-def out(records: list[str], strata: list[int] | None = None) -> set[str]:
+def held_out_indices(records: list[str], strata: list[int] | None = None) -> set[str]:
     """The records that are held out."""
     is_out = split_records(records, np.array(strata or [0] * len(records))).is_held_out
     return {record for record, each in zip(records, is_out.tolist(), strict=True) if each}
 
 
 def test_a_record_stays_on_its_side_in_any_order_and_company() -> None:
-    records = texts(1000)
-    before = out(records)
+    records = make_texts(1000)
+    before = held_out_indices(records)
     assert 60 <= len(before) <= 140
-    more = [*records, *texts(3000, seed=2)]
+    more = [*records, *make_texts(3000, seed=2)]
     random.Random(3).shuffle(more)
-    assert out(more) & set(records) == before
+    assert held_out_indices(more) & set(records) == before
 
 
 def test_near_copies_are_on_one_side() -> None:
-    records = texts(500)
+    records = make_texts(500)
     copies = [record.replace(record.split()[7], "changed", 1).upper() + "." for record in records]
-    held = out([*records, *copies])
+    held = held_out_indices([*records, *copies])
     assert held
     assert [record in held for record in records] == [copy in held for copy in copies]
 
 
 def test_copies_that_keep_records_in_training_are_counted() -> None:
-    records, one = texts(300), np.zeros(600, dtype=np.int64)
+    records, one = make_texts(300), np.zeros(600, dtype=np.int64)
     assert split_records(records, one[:300]).kept_in_training == 0
     parted = split_records([*records, *(f"{record} x" for record in records)], one)
     # One copy in ten would be held out, and nine in ten of those have the other one to train.
@@ -55,16 +55,16 @@ def test_copies_that_keep_records_in_training_are_counted() -> None:
 
 
 def test_an_added_copy_never_brings_a_record_from_training_to_the_held_out_ones() -> None:
-    records = texts(500)
+    records = make_texts(500)
     added = [f"{record} {word}" for record, word in zip(records, WORDS, strict=False)]
-    assert out([*records, *added]) & set(records) <= out(records)
+    assert held_out_indices([*records, *added]) & set(records) <= held_out_indices(records)
 
 
 @pytest.mark.parametrize("others", [0, 100])
 def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are_such(others: int) -> None:
     letter = " ".join(WORDS[:100])
     letters = [f"Dear {WORDS[day]}, we saw you on day {day}. {letter}" for day in range(300)]
-    groups = group_near_duplicates([*letters, *texts(others)]).tolist()
+    groups = group_near_duplicates([*letters, *make_texts(others)]).tolist()
     assert len(set(groups[:300])) == 1
     assert len(set(groups)) == 1 + others
 
@@ -73,7 +73,7 @@ def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are
 def test_one_letter_with_many_dates_at_its_end_is_no_instruction(form: str) -> None:
     letter = " ".join(["my", *WORDS[:100]])
     letters = [f"{letter} Seen on {date(2026, 1, 1) + timedelta(day):{form}}." for day in range(300)]
-    groups = group_near_duplicates([*letters, *texts(60)]).tolist()
+    groups = group_near_duplicates([*letters, *make_texts(60)]).tolist()
     assert (len(set(groups[:300])), len(set(groups))) == (1, 61)
 
 
@@ -94,8 +94,8 @@ def test_a_near_copy_of_what_most_records_are_is_found() -> None:
 @pytest.mark.parametrize("count", [30, 300])
 def test_an_instruction_that_nearly_all_begin_with_makes_no_copies(count: int) -> None:
     instruction = " ".join(WORDS[:300])
-    records = [f"{instruction} {text}" for text in texts(count, words=12)]
-    assert len(set(group_near_duplicates([*records, *texts(2, seed=2)]).tolist())) == count + 2
+    records = [f"{instruction} {text}" for text in make_texts(count, words=12)]
+    assert len(set(group_near_duplicates([*records, *make_texts(2, seed=2)]).tolist())) == count + 2
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_groups_need_no_words(language: str) -> None:
 
 
 def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
-    records, strata = texts(200), [number // 2 for number in range(200)]
+    records, strata = make_texts(200), [number // 2 for number in range(200)]
     is_out = split_records(records, np.array(strata)).is_held_out.reshape(100, 2)
     assert (is_out.sum(axis=1) == 1).all()
     alone = split_records(records[:3], np.array([0, 0, 1])).is_held_out
@@ -119,15 +119,15 @@ def test_without_records_there_is_nothing_to_part() -> None:
     assert (len(parted.is_held_out), parted.kept_in_training) == (0, 0)
 
 
-@pytest.mark.parametrize(("shared", "own", "is_said"), [(100, 2, True), (30, 30, False), (0, 30, False)])
+@pytest.mark.parametrize(("shared", "own", "is_reported"), [(100, 2, True), (30, 30, False), (0, 30, False)])
 def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
-    shared: int, own: int, is_said: bool
+    shared: int, own: int, is_reported: bool
 ) -> None:
-    records = [" ".join([*WORDS[:shared], text]) for text in texts(200, words=own)]
+    records = [" ".join([*WORDS[:shared], text]) for text in make_texts(200, words=own)]
     checked = CheckResult(lines=[record.encode() for record in records], strata=[0] * len(records))
     parted = split_records(records, np.array(checked.strata))
-    assert parted.possible_leaks == (parted.is_held_out.sum() if is_said else 0)
+    assert parted.possible_leaks == (parted.is_held_out.sum() if is_reported else 0)
     assert (
         "one document repeated"
         in format_check_report(build_check_report({}, task_spec().data, checked, parted))
-    ) is is_said
+    ) is is_reported

@@ -15,7 +15,7 @@ from tier_local.evaluation.medical_sets import (
 )
 
 OPTIONS = ["Zinc", "Iron", "Lead", "Tin"]
-ASKED = "Question: Which metal carries oxygen?\n\nOptions:\nA. Zinc\nB. Iron\nC. Lead\nD. Tin"
+PROMPT = "Question: Which metal carries oxygen?\n\nOptions:\nA. Zinc\nB. Iron\nC. Lead\nD. Tin"
 QUESTION = {"question": "Which metal carries oxygen"}
 MCQ: dict[str, tuple[MedicalSet, dict[str, Any]]] = {
     "ours": (MedicalSet.MEDMCQA, {"options": OPTIONS, "answer": "B"}),
@@ -55,7 +55,7 @@ def test_every_published_form_is_the_same_question(form: str, tmp_path: Path) ->
     (question,) = found.questions
     instruction, _, rest = question.prompt.partition("\n")
     assert instruction.startswith("You are a medical doctor")
-    assert rest == f"{ASKED}\nThe answer is:\n"
+    assert rest == f"{PROMPT}\nThe answer is:\n"
     assert (question.label, found.labels) == ("B", ("A", "B", "C", "D"))
 
 
@@ -84,7 +84,7 @@ def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: P
 
 
 @pytest.mark.parametrize(
-    ("said", "letter", "verdict"),
+    ("completion", "letter", "verdict"),
     [
         ("B", "B", None),
         (" b. Iron", "B", None),
@@ -94,6 +94,8 @@ def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: P
         ("", None, None),
     ],
 )
-def test_the_board_reads_a_letter_or_a_whole_word(said: str, letter: str | None, verdict: str | None) -> None:
-    assert parse_leaderboard_completion(said, ("A", "B", "C", "D")) == letter
-    assert parse_leaderboard_completion(said, ("yes", "no", "maybe")) == verdict
+def test_the_board_reads_a_letter_or_a_whole_word(
+    completion: str, letter: str | None, verdict: str | None
+) -> None:
+    assert parse_leaderboard_completion(completion, ("A", "B", "C", "D")) == letter
+    assert parse_leaderboard_completion(completion, ("yes", "no", "maybe")) == verdict

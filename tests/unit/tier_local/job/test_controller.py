@@ -23,7 +23,7 @@ from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply,
 from tier_local.job.site_replies import FetchedReply
 from tier_local.rules import Rule
 
-ANSWER = FetchedReply(meta={})
+REPLY = FetchedReply(meta={})
 REFUSAL = FetchedReply(encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03")))
 
 
@@ -41,14 +41,14 @@ def make_job(min_sites: int) -> JobFile:
 
 
 def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
-    usable = _select_replies(make_job(1), {"one": ANSWER, "two": REFUSAL})
-    assert usable.replies == {"one": ANSWER}
+    usable = _select_replies(make_job(1), {"one": REPLY, "two": REFUSAL})
+    assert usable.replies == {"one": REPLY}
     assert usable.left_out == {"two": "failed", "three": "no reply"}
 
 
 def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
     with pytest.raises(SiteRefusalError) as caught:
-        _select_replies(make_job(2), {"one": ANSWER, "two": REFUSAL})
+        _select_replies(make_job(2), {"one": REPLY, "two": REFUSAL})
     assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
     assert "17:03" not in str(caught.value)
 
@@ -57,25 +57,25 @@ def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
 def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
     with pytest.raises(type(error), match=f"site one: {error}"):
         _select_replies(
-            make_job(3), {"one": FetchedReply(encode_failure(error)), "two": REFUSAL, "three": ANSWER}
+            make_job(3), {"one": FetchedReply(encode_failure(error)), "two": REFUSAL, "three": REPLY}
         )
 
 
-@pytest.mark.parametrize(("reply_deadline_unix_s", "is_said"), [(None, True), (1e11, True), (1.0, False)])
+@pytest.mark.parametrize(("reply_deadline_unix_s", "is_reported"), [(None, True), (1e11, True), (1.0, False)])
 def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory(
-    reply_deadline_unix_s: float | None, is_said: bool
+    reply_deadline_unix_s: float | None, is_reported: bool
 ) -> None:
     job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
     with pytest.raises(JobFailedError, match="no reply from two") as caught:
-        _select_replies(job, {"one": ANSWER, "three": ANSWER})
-    assert ("out of memory" in str(caught.value)) == is_said
+        _select_replies(job, {"one": REPLY, "three": REPLY})
+    assert ("out of memory" in str(caught.value)) == is_reported
 
 
 REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
 
 
 @pytest.mark.parametrize(
-    ("said", "worked"),
+    ("site_replies", "worked"),
     [
         # Two of three are needed. As soon as there are too few, nobody is waited for.
         ([[("one", REFUSES), ("two", REFUSES)]], []),
@@ -86,7 +86,10 @@ REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(Job
     ],
 )
 def test_nobody_works_before_enough_would(
-    said: list[list[tuple[str, Meta]]], worked: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site_replies: list[list[tuple[str, Meta]]],
+    worked: list[str],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[list[str]] = []
     standing: list[object] = []
@@ -95,7 +98,7 @@ def test_nobody_works_before_enough_would(
         assert not standing, "with two tasks at a time, a site can end NVFlare's task monitor"
         standing.append(task)
         asked.append([site for site in ("one", "two", "three") if site in sites])
-        for site, meta in said.pop(0):
+        for site, meta in site_replies.pop(0):
             yield FLModel(metrics={}, meta=meta | {"client_name": site})
 
     controller = InnerRoundController()
@@ -107,10 +110,10 @@ def test_nobody_works_before_enough_would(
     monkeypatch.setattr(
         "tier_local.job.controller.CellTransport", lambda *_: SimpleNamespace(close=lambda: None)
     )
-    answers = controller._collect_replies(make_job(2), SPEC, tmp_path, tmp_path)
+    replies = controller._collect_replies(make_job(2), SPEC, tmp_path, tmp_path)
     assert asked == [["one", "two", "three"], *([worked] if worked else [])]
     with pytest.raises(InnerRoundError):
-        _select_replies(make_job(2), answers)
+        _select_replies(make_job(2), replies)
 
 
 def test_figures_of_one_hospital_alone_are_in_no_report(
@@ -120,11 +123,11 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     (tmp_path / "spec.json").write_bytes(SPEC.canonical_bytes())
     (tmp_path / "parent").touch()
     job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
-    figures = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
+    metrics = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
     controller = InnerRoundController()
-    monkeypatch.setattr(controller, "_collect_replies", lambda *_: {"one": ANSWER, "two": REFUSAL})
+    monkeypatch.setattr(controller, "_collect_replies", lambda *_: {"one": REPLY, "two": REFUSAL})
     monkeypatch.setattr("tier_local.job.controller._load_adapter", lambda *_: {})
-    monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: figures)
+    monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: metrics)
     outcome = controller._run_round(job, tmp_path, tmp_path)
     assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("one",), 0, 0)
     assert outcome.losses_nats == {"first": None, "last": None}

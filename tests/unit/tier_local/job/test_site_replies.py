@@ -53,7 +53,7 @@ def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKin
     return fetch_reply(encode_reply(reply), make_job(kind), SPEC, folder, transport)
 
 
-def offered(transport: TransportDouble, data: bytes) -> FileReference:
+def publish(transport: TransportDouble, data: bytes) -> FileReference:
     return transport.publish(io.BytesIO(data))
 
 
@@ -64,22 +64,22 @@ def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> Sto
     return StoredAdapter(file, manifest)
 
 
-def failure_of(answer: FetchedReply) -> str:
-    failure = decode_failure(answer.meta)
+def failure_message(fetched_reply: FetchedReply) -> str:
+    failure = decode_failure(fetched_reply.meta)
     assert failure is not None
     assert failure[0] is ExitCode.FAILED
-    assert answer.adapter is None
+    assert fetched_reply.adapter is None
     return failure[1]
 
 
 def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> None:
     transport, tensors = TransportDouble(), make_tensors(1)
-    answer = fetched(
-        Reply(adapter=offered(transport, MANIFEST.encode(tensors)), records=7), transport, tmp_path
+    fetched_reply = fetched(
+        Reply(adapter=publish(transport, MANIFEST.encode(tensors)), records=7), transport, tmp_path
     )
-    assert answer.adapter is not None
-    assert MANIFEST.encode(answer.adapter) == MANIFEST.encode(tensors)
-    assert (answer.reply.records, len(answer.adapter)) == (7, len(tensors))
+    assert fetched_reply.adapter is not None
+    assert MANIFEST.encode(fetched_reply.adapter) == MANIFEST.encode(tensors)
+    assert (fetched_reply.reply.records, len(fetched_reply.adapter)) == (7, len(tensors))
     # Of a server that is killed nothing stays.
     assert list(tmp_path.iterdir()) == []
 
@@ -102,7 +102,7 @@ def test_hospitals_are_folded_in_the_space_of_the_task(tmp_path: Path) -> None:
     assert into.getvalue() == manifest.encode(expected)
 
 
-def broken(data: bytes, which: str) -> bytes:
+def corrupt(data: bytes, which: str) -> bytes:
     values = len(MANIFEST.file_header())
     return {
         "shorter": data[:-1],
@@ -114,7 +114,7 @@ def broken(data: bytes, which: str) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("which", "said"),
+    ("which", "expected"),
     [
         ("shorter", "download failed"),
         ("longer", "download failed"),
@@ -124,16 +124,16 @@ def broken(data: bytes, which: str) -> bytes:
     ],
 )
 def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
-    which: str, said: str, tmp_path: Path
+    which: str, expected: str, tmp_path: Path
 ) -> None:
     transport = TransportDouble()
-    reply = Reply(adapter=offered(transport, broken(MANIFEST.encode(make_tensors(1)), which)))
-    assert said in failure_of(fetched(reply, transport, tmp_path))
+    reply = Reply(adapter=publish(transport, corrupt(MANIFEST.encode(make_tensors(1)), which)))
+    assert expected in failure_message(fetched(reply, transport, tmp_path))
 
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
     gone = Reply(adapter=FileReference(owner_cell="one", reference="gone"))
-    assert "download failed" in failure_of(fetched(gone, TransportDouble(), tmp_path))
+    assert "download failed" in failure_message(fetched(gone, TransportDouble(), tmp_path))
 
 
 @pytest.mark.parametrize(
@@ -150,20 +150,20 @@ def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
     ],
 )
 def test_an_answer_to_another_question_is_a_failed_one(kind: JobKind, reply: Reply, tmp_path: Path) -> None:
-    assert failure_of(fetched(reply, TransportDouble(), tmp_path, kind))
+    assert failure_message(fetched(reply, TransportDouble(), tmp_path, kind))
 
 
 def test_sums_of_all_adapters_are_an_answer(tmp_path: Path) -> None:
     reply = Reply(sums={"parent": SUMS, "without-0": SUMS})
-    answer = fetched(reply, TransportDouble(), tmp_path, "evaluate")
-    assert decode_failure(answer.meta) is None
-    assert answer.sums.keys() == reply.sums.keys()
+    fetched_reply = fetched(reply, TransportDouble(), tmp_path, "evaluate")
+    assert decode_failure(fetched_reply.meta) is None
+    assert fetched_reply.sums.keys() == reply.sums.keys()
 
 
 def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
     meta = encode_failure(InvalidInputError("line 3"))
-    answer = fetch_reply(meta, make_job("train"), SPEC, tmp_path, TransportDouble())
-    assert decode_failure(answer.meta) == (ExitCode.BAD_INPUT, "line 3")
+    fetched_reply = fetch_reply(meta, make_job("train"), SPEC, tmp_path, TransportDouble())
+    assert decode_failure(fetched_reply.meta) == (ExitCode.BAD_INPUT, "line 3")
 
 
 @pytest.mark.parametrize(
@@ -176,9 +176,11 @@ def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
     ],
 )
 def test_a_failure_that_makes_no_sense_is_a_failed_answer(wrong: dict[str, Any], tmp_path: Path) -> None:
-    answer = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
-    assert "version" in failure_of(answer)
+    fetched_reply = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
+    assert "version" in failure_message(fetched_reply)
 
 
 def test_a_message_without_a_reply_is_a_failed_answer(tmp_path: Path) -> None:
-    assert "malformed" in failure_of(fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble()))
+    assert "malformed" in failure_message(
+        fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble())
+    )

@@ -20,13 +20,13 @@ JOB = "88d7bf2a-8d43-4bc1-a70c-a5f90cb8f277"
 CONFIG = "config/config_fed_client.json"
 
 
-def order(body: Any, topic: str = "train.deploy", job: Any = JOB, **about: Any) -> Message:
+def make_deploy_command(body: Any, topic: str = "train.deploy", job: Any = JOB, **about: Any) -> Message:
     message = Message(topic, body)
     message.set_headers({"job_id": job, "job_meta": {"job_id": job} | about})
     return message
 
 
-def packed(files: dict[str, bytes], compression: int = zipfile.ZIP_STORED) -> bytes:
+def pack_job(files: dict[str, bytes], compression: int = zipfile.ZIP_STORED) -> bytes:
     data = io.BytesIO()
     with zipfile.ZipFile(data, "w", compression) as job:
         for name, content in files.items():
@@ -49,23 +49,23 @@ def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
     for folder in (site, site / "config"):
         (folder / ".__nvfl_sig.json").write_text("{}")
         (folder / ".__nvfl_submitter.crt").write_text("certificate")
-    check_admin_command(order(zip_directory_to_bytes(str(site), "")))
-    check_admin_command(order(None, "train.start_job"))
+    check_admin_command(make_deploy_command(zip_directory_to_bytes(str(site), "")))
+    check_admin_command(make_deploy_command(None, "train.start_job"))
     check_admin_command(Message("train.check_status", ""))
 
 
 BRINGS = {
     # Python imports it at the start of each process whose path has the folder, while NVFlare looks at it.
-    "code": packed({CONFIG: SITE_CONFIG, "custom/sitecustomize.py": b"print()"}),
+    "code": pack_job({CONFIG: SITE_CONFIG, "custom/sitecustomize.py": b"print()"}),
     # NVFlare would read the file, or the address, and the words of its error would bring it to the server.
-    "the name of a file": packed(
+    "the name of a file": pack_job(
         {"config/config_fed_client.conf": b'a { include "/srv/one.json" }\nb = [1] ${a}'}
     ),
-    "another configuration": packed({CONFIG: SITE_CONFIG.replace(b'"args": {}', b'"args": []')}),
-    "a configuration of another length": packed({CONFIG: SITE_CONFIG + b" "}),
-    "what becomes large": packed({CONFIG: SITE_CONFIG}, zipfile.ZIP_DEFLATED),
-    "a file elsewhere": packed({f"../{CONFIG}": SITE_CONFIG}),
-    "a large signature": packed({".__nvfl_sig.json": bytes(1 << 20)}),
+    "another configuration": pack_job({CONFIG: SITE_CONFIG.replace(b'"args": {}', b'"args": []')}),
+    "a configuration of another length": pack_job({CONFIG: SITE_CONFIG + b" "}),
+    "what becomes large": pack_job({CONFIG: SITE_CONFIG}, zipfile.ZIP_DEFLATED),
+    "a file elsewhere": pack_job({f"../{CONFIG}": SITE_CONFIG}),
+    "a large signature": pack_job({".__nvfl_sig.json": bytes(1 << 20)}),
     "no archive": b"PK",
     "nothing": None,
 }
@@ -74,7 +74,7 @@ BRINGS = {
 @pytest.mark.parametrize("what", BRINGS)
 def test_a_job_that_brings_anything_else_is_not_unpacked(what: str) -> None:
     with pytest.raises(MessageRefusedError):
-        check_admin_command(order(BRINGS[what]))
+        check_admin_command(make_deploy_command(BRINGS[what]))
 
 
 @pytest.mark.parametrize("name", ["local", "startup", "../state", JOB.upper(), f"{JOB}\n", 7])
@@ -82,10 +82,10 @@ def test_a_job_that_brings_anything_else_is_not_unpacked(what: str) -> None:
 def test_a_job_is_named_by_a_number(topic: str, name: Any) -> None:
     """NVFlare empties the folder of that name, and the site's own have names too."""
     with pytest.raises(MessageRefusedError):
-        check_admin_command(order(packed({CONFIG: SITE_CONFIG}), topic, name))
+        check_admin_command(make_deploy_command(pack_job({CONFIG: SITE_CONFIG}), topic, name))
 
 
 def test_a_job_has_one_name() -> None:
     for about in ({"job_id": str(uuid.uuid4())}, {"job_id": None}):
         with pytest.raises(MessageRefusedError):
-            check_admin_command(order(None, "train.start_job", **about))
+            check_admin_command(make_deploy_command(None, "train.start_job", **about))

@@ -23,7 +23,7 @@ from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_types import StreamError
 
 from tests.support.nvflare_patches import restore_nvflare
-from tests.unit.tier_local.nvflare_patches.test_message_filter import SERVER, in_pieces, message
+from tests.unit.tier_local.nvflare_patches.test_message_filter import SERVER, message, streamed_message
 from tier_local.nvflare_patches.filtered_cell import apply_patches
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
@@ -36,10 +36,10 @@ from tier_local.nvflare_patches.inbound_limiter import (
 from tier_local.provisioning.kit import Kit, Role
 
 _CHUNK, _LAST = 1, 2
-_ASKED = "download_service__:download_service__download"
+_DOWNLOAD_TOPIC = "download_service__:download_service__download"
 
 
-class Server:
+class CellRig:
     """The server's process of a job, and what hospitals send it; or the other way round."""
 
     def __init__(self, name: str = "server.J") -> None:
@@ -48,9 +48,9 @@ class Server:
         self.cell.register_request_cb(channel="server_command", topic="*", cb=lambda _request: None)
         self.cell.register_request_cb(channel="download_service__", topic="*", cb=self.read.put)
 
-    def take(self, piece: Message) -> None:
+    def take(self, chunk: Message) -> None:
         connection = SimpleNamespace(get_conn_properties=lambda: {"peer_cn": SERVER.own})
-        self.cell.core_cell.process_message(SimpleNamespace(name="server"), connection, 1, piece)
+        self.cell.core_cell.process_message(SimpleNamespace(name="server"), connection, 1, chunk)
 
     def waits_for(self, site: str) -> int:
         return sum(
@@ -59,7 +59,7 @@ class Server:
 
 
 @pytest.fixture
-def nothing_came(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def abort_open_streams(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     restore_nvflare(monkeypatch)
     monkeypatch.setattr(RxTask, "rx_task_map", {})
     monkeypatch.setattr(StatsPoolManager, "pools", {})
@@ -70,76 +70,78 @@ def nothing_came(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture
-def server(tmp_path: Path, nothing_came: None) -> Iterator[Server]:
+def server(tmp_path: Path, abort_open_streams: None) -> Iterator[CellRig]:
     apply_patches(Kit(tmp_path, Role.SERVER, SERVER.own))
-    yield Server()
+    yield CellRig()
     CoreCell.ALL_CELLS.pop("server.J")
 
 
 @pytest.fixture
-def site(tmp_path: Path, nothing_came: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+def site(tmp_path: Path, abort_open_streams: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[CellRig]:
     monkeypatch.setattr(Kit, "server_name", SERVER.own)
     apply_patches(Kit(tmp_path, Role.SITE, "one"))
-    yield Server("one.J")
+    yield CellRig("one.J")
     CoreCell.ALL_CELLS.pop("one.J")
 
 
-def piece(
+def make_chunk(
     site: str, number: int, sequence: int = 0, kind: int = _CHUNK, payload: bytes = b"x", **more: Any
 ) -> Message:
     headers = {"sm__id": number, "sm__sq": sequence, "sm__dt": kind, **more}
-    found = in_pieces(f"{site}.J", "server.J", "server_command", "submit_update", **headers)
+    found = streamed_message(f"{site}.J", "server.J", "server_command", "submit_update", **headers)
     found.payload = payload
     return found
 
 
-def whole(site: str, number: int) -> Message:
+def single_chunk_message(site: str, number: int) -> Message:
     """A message in one piece, that is read and not answered."""
-    found = piece(site, number, kind=_LAST)
-    channel, topic = _ASKED.split(":")
+    found = make_chunk(site, number, kind=_LAST)
+    channel, topic = _DOWNLOAD_TOPIC.split(":")
     found.add_headers({"sm__ch": channel, "sm__tp": topic})
     return found
 
 
 @pytest.mark.parametrize("sequence", [0, 1])
 def test_a_hospital_that_ends_no_message_has_a_few_and_others_are_heard(
-    server: Server, sequence: int
+    server: CellRig, sequence: int
 ) -> None:
     for number in range(3 * MAX_MESSAGES):
-        server.take(piece("one", number, sequence))
+        server.take(make_chunk("one", number, sequence))
     assert server.waits_for("one") == MAX_MESSAGES
-    server.take(piece("two", 1))
+    server.take(make_chunk("two", 1))
     assert server.waits_for("two") == 1
 
 
-def test_messages_that_come_whole_are_never_too_many(server: Server) -> None:
+def test_messages_that_come_whole_are_never_too_many(server: CellRig) -> None:
     for number in range(3 * MAX_MESSAGES):
-        server.take(whole("one", number))
+        server.take(single_chunk_message("one", number))
         server.read.get(timeout=10)
-    server.take(piece("one", -1))
+    server.take(make_chunk("one", -1))
     assert server.waits_for("one") == 1
 
 
-def test_a_message_without_end_is_not_kept(server: Server) -> None:
+def test_a_message_without_end_is_not_kept(server: CellRig) -> None:
     half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
-        server.take(piece("one", 1, sequence, payload=half))
+        server.take(make_chunk("one", 1, sequence, payload=half))
     (task,) = RxTask.rx_task_map.values()
     assert task.received_offset == MAX_MESSAGE_BYTES
 
 
-def test_the_server_takes_no_memory_for_what_a_hospital_only_announces(server: Server) -> None:
-    server.take(piece("one", 1, sm__sz=MAX_MESSAGE_BYTES + 1))
+def test_the_server_takes_no_memory_for_what_a_hospital_only_announces(server: CellRig) -> None:
+    server.take(make_chunk("one", 1, sm__sz=MAX_MESSAGE_BYTES + 1))
     assert server.waits_for("one") == 0
     assert socket_conn.MAX_FRAME_SIZE == MAX_FRAME_BYTES
 
 
-def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: Server) -> None:
+def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: CellRig) -> None:
     """Its server could use up the hospital's memory."""
     site.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "server.J", None)
     half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
-        task = in_pieces("server.J", "one.J", "return_only", "server_command:get_task", sm__ri="Q", sm__id=1)
+        task = streamed_message(
+            "server.J", "one.J", "return_only", "server_command:get_task", sm__ri="Q", sm__id=1
+        )
         task.add_headers({"sm__sq": sequence, "sm__dt": _CHUNK})
         task.payload = half
         site.take(task)
@@ -149,59 +151,63 @@ def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: Server) ->
     assert "server_command" in site.cell.decode_pass_through_channels
 
 
-def test_answers_that_nobody_waits_for_are_not_kept(server: Server) -> None:
-    def answer(number: int) -> Message:
-        found = in_pieces("one.J", "server.J", "return_only", _ASKED, sm__ri="Q", sm__id=number, sm__rs=True)
+def test_answers_that_nobody_waits_for_are_not_kept(server: CellRig) -> None:
+    def send_reply(number: int) -> Message:
+        found = streamed_message(
+            "one.J", "server.J", "return_only", _DOWNLOAD_TOPIC, sm__ri="Q", sm__id=number, sm__rs=True
+        )
         found.add_headers({"sm__sq": 0, "sm__dt": _CHUNK})
         found.payload = b"x"
         return found
 
-    server.take(answer(1))
+    server.take(send_reply(1))
     assert server.waits_for("one") == 0
     server.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "one.J", None)
     for number in range(3):
-        server.take(answer(number))
+        server.take(send_reply(number))
     assert server.waits_for("one") == 1
 
 
-def test_who_never_says_that_an_answer_came_gets_few(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_never_says_that_an_answer_came_gets_few(
+    server: CellRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """NVFlare keeps each answer for a minute: a hospital that asks on would fill the server's memory."""
-    asked: list[str] = []
+    requested: list[str] = []
     monkeypatch.setattr(
         CoreCell,
         "process_message",
-        lambda _cell, _end, _by, _id, taken: asked.append(taken.headers["sm__ri"]),
+        lambda _cell, _end, _by, _id, taken: requested.append(taken.headers["sm__ri"]),
     )
 
-    def ask(site: str, questions: range) -> None:
-        for number in questions:
-            server.take(piece(site, number, kind=_LAST, sm__ri=f"Q{number}"))
+    def send_requests(site: str, request_ids: range) -> None:
+        for number in request_ids:
+            server.take(make_chunk(site, number, kind=_LAST, sm__ri=f"Q{number}"))
 
-    ask("one", range(2 * MAX_PENDING_REQUESTS))
-    assert asked == [f"Q{number}" for number in range(MAX_PENDING_REQUESTS)]
-    ask("two", range(1))
-    for answered in range(3):
-        sent: Any = SimpleNamespace(sid=-1, target="one.J", headers={"sm__ri": f"Q{answered}"}, cell=None)
+    send_requests("one", range(2 * MAX_PENDING_REQUESTS))
+    assert requested == [f"Q{number}" for number in range(MAX_PENDING_REQUESTS)]
+    send_requests("two", range(1))
+    for reply_index in range(3):
+        sent: Any = SimpleNamespace(sid=-1, target="one.J", headers={"sm__ri": f"Q{reply_index}"}, cell=None)
         sent.channel = sent.topic = None
         TxTask.remove_task(sent)
-    ask("one", range(100, 110))
-    assert asked[MAX_PENDING_REQUESTS:] == ["Q0", "Q100", "Q101", "Q102"]
+    send_requests("one", range(100, 110))
+    assert requested[MAX_PENDING_REQUESTS:] == ["Q0", "Q100", "Q101", "Q102"]
 
 
-def test_who_sends_faster_than_it_is_read_waits(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_sends_faster_than_it_is_read_waits(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whether or not it wants answers, and whatever numbers it gives its messages."""
     go_on = threading.Event()
     monkeypatch.setattr(cell_module, "decode_payload", lambda *_message, **_more: go_on.wait(10))
     for number in range(2 * MAX_PENDING_REQUESTS):
-        server.take(whole("one", number % 2))
+        server.take(single_chunk_message("one", number % 2))
     go_on.set()
     for _ in range(MAX_PENDING_REQUESTS):
         server.read.get(timeout=10)
-    server.take(whole("two", 0))
+    server.take(single_chunk_message("two", 0))
     assert server.read.get(timeout=10).get_header("cn__origin") == "two.J"
 
 
-def test_what_does_not_come_in_pieces_is_short(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_does_not_come_in_pieces_is_short(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Four megabytes can become a quarter of a gigabyte when they are read."""
     came: list[int] = []
     monkeypatch.setattr(
@@ -214,7 +220,7 @@ def test_what_does_not_come_in_pieces_is_short(server: Server, monkeypatch: pyte
     assert came == [MAX_UNCHUNKED_BYTES]
 
 
-def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: Server) -> None:
+def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: CellRig) -> None:
     waiting, done = list[Callable[[], None]](), list[int]()
     manager: Any = SimpleNamespace(
         stopped=False,

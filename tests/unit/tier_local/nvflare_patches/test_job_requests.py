@@ -10,23 +10,23 @@ from tier_local.nvflare_patches.job_requests import check_job_request
 from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 
-def answer(site: str = "one", **headers: Any) -> Shareable:
+def make_reply(site: str = "one", **headers: Any) -> Shareable:
     """As NVFlare sends it, and by both ways in which it says who sends."""
     context = FLContext()
     context.set_public_props({"__identity_name__": site})
-    said = Shareable()
-    said.set_peer_context(context)
-    said.set_peer_props({"__identity_name__": site})
+    shareable = Shareable()
+    shareable.set_peer_context(context)
+    shareable.set_peer_props({"__identity_name__": site})
     for name, value in headers.items():
-        said.set_header(f"__{name}__", value)
-    return said
+        shareable.set_header(f"__{name}__", value)
+    return shareable
 
 
 @pytest.mark.parametrize("channel", ["server_command", "aux_communication"])
 def test_a_site_speaks_for_itself(channel: str) -> None:
-    check_job_request("one", channel, answer(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
+    check_job_request("one", channel, make_reply(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
     with pytest.raises(MessageRefusedError, match="identity"):
-        check_job_request("one", channel, answer("two"))
+        check_job_request("one", channel, make_reply("two"))
 
 
 @pytest.mark.parametrize(
@@ -39,12 +39,12 @@ def test_a_site_speaks_for_itself(channel: str) -> None:
 )
 def test_no_site_writes_into_the_servers_audit_log(headers: dict[str, Any]) -> None:
     with pytest.raises(MessageRefusedError, match="invalid task"):
-        check_job_request("one", "server_command", answer(**headers))
+        check_job_request("one", "server_command", make_reply(**headers))
 
 
 @pytest.mark.parametrize("code", ["UNSAFE_JOB", "TASK_UNKNOWN", "RUN_MISMATCH"])
 def test_no_sites_return_code_ends_the_job(code: str) -> None:
     """NVFlare would end it, for all sites."""
-    failed = answer(rc=code)
+    failed = make_reply(rc=code)
     check_job_request("one", "server_command", failed)
     assert failed.get_return_code() == "EXECUTION_EXCEPTION"

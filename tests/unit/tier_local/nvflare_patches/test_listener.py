@@ -17,10 +17,10 @@ from tests.chain.world import wait_until
 from tests.support.certificates import self_signed
 from tier_local.nvflare_patches import listener
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
-class Port:
+class ListenerRig:
     """A port as a process of a federation opens it, and a member's way to it."""
 
     def __init__(self, certificate: Path, key: Path) -> None:
@@ -32,25 +32,25 @@ class Port:
         self._trust = ssl.create_default_context(cafile=str(certificate))
         self._trust.load_cert_chain(certificate, key)
 
-    def stranger(self) -> socket.socket:
+    def connect_idle(self) -> socket.socket:
         """A connection on which nothing is said."""
-        return socket.create_connection(self.server.server_address, PATIENCE_S)
+        return socket.create_connection(self.server.server_address, TIMEOUT_S)
 
-    def member(self) -> ssl.SSLSocket:
+    def connect_member(self) -> ssl.SSLSocket:
         """A connection with a certificate; it is being served when this returns."""
         return self.both_ends()[0]
 
     def both_ends(self) -> tuple[ssl.SSLSocket, Any]:
         """A member's connection, and the server's end of it."""
-        connection = self._trust.wrap_socket(self.stranger(), server_hostname="localhost")
-        return connection, self.served.get(timeout=PATIENCE_S)
+        connection = self._trust.wrap_socket(self.connect_idle(), server_hostname="localhost")
+        return connection, self.served.get(timeout=TIMEOUT_S)
 
 
 @pytest.fixture
-def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
+def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ListenerRig]:
     monkeypatch.setattr(tcp_driver, "TcpStreamServer", listener.ConcurrentHandshakeServer)
     monkeypatch.setattr(socket_conn, "SocketConnection", listener.QueuedConnection)
-    opened = Port(*self_signed(tmp_path))
+    opened = ListenerRig(*self_signed(tmp_path))
     thread = threading.Thread(target=opened.server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True)
     thread.start()
     yield opened
@@ -58,34 +58,36 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Port]:
     opened.server.server_close()
 
 
-def test_who_connects_and_says_nothing_keeps_no_hospital_out(port: Port) -> None:
-    with port.stranger(), port.member() as member:
+def test_who_connects_and_says_nothing_keeps_no_hospital_out(port: ListenerRig) -> None:
+    with port.connect_idle(), port.connect_member() as member:
         assert member.version()
 
 
-def test_strangers_without_end_are_ended(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_strangers_without_end_are_ended(port: ListenerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "MAX_HANDSHAKES", 2)
-    strangers = [port.stranger() for _ in range(3)]
-    assert strangers[0].recv(1) == b""
-    for stranger in strangers:
-        stranger.close()
+    idle_clients = [port.connect_idle() for _ in range(3)]
+    assert idle_clients[0].recv(1) == b""
+    for idle_client in idle_clients:
+        idle_client.close()
 
 
-def test_a_handshake_ends_in_time(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_handshake_ends_in_time(port: ListenerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "HANDSHAKE_SECONDS", 0.1)
-    with port.stranger() as stranger:
-        assert stranger.recv(1) == b""
+    with port.connect_idle() as idle_client:
+        assert idle_client.recv(1) == b""
 
 
 def test_a_hospital_with_too_many_connections_loses_its_oldest(
-    port: Port, monkeypatch: pytest.MonkeyPatch
+    port: ListenerRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listener, "MAX_CONNECTIONS", 1)
-    with port.member() as oldest, port.member():
+    with port.connect_member() as oldest, port.connect_member():
         assert oldest.recv(1) == b""
 
 
-def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nobody_waits_for_a_hospital_that_reads_nothing(
+    port: ListenerRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
     monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
     silent, to_silent = port.both_ends()
@@ -102,7 +104,7 @@ def test_nobody_waits_for_a_hospital_that_reads_nothing(port: Port, monkeypatch:
 
 
 def test_what_one_job_of_the_server_has_not_read_ends_no_other(
-    port: Port, monkeypatch: pytest.MonkeyPatch
+    port: ListenerRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     frame = bytes(8 << 20)  # more than a socket holds
     monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))

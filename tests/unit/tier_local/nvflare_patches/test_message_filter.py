@@ -34,44 +34,44 @@ def message(origin: str, destination: str, channel: str, topic: str, **more: Any
     return Message({f"cn__{name}": value for name, value in headers.items()} | {"cn__msg_type": "req"} | more)
 
 
-def in_pieces(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
+def streamed_message(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
     carried = {"sm__ch": channel, "sm__tp": topic}
     return message(origin, destination, "sm__STREAM", "sm__DATA", **carried, **more)
 
 
-def returned(origin: str, sent: Message) -> Message:
+def bounce(origin: str, sent: Message) -> Message:
     """As NVFlare tells the sender of a message that it could not be delivered."""
     sender = sent.get_header("cn__origin")
     back = {"origin": origin, "destination": sender, "msg_type": "return", "original_headers": sent.headers}
     return Message({f"cn__{name}": value for name, value in back.items()})
 
 
-def answered_by_return() -> Message:
-    back = returned("one", message("server", "one", "admin", "admin"))
+def bounce_as_reply() -> Message:
+    back = bounce("one", message("server", "one", "admin", "admin"))
     back.payload = b"an answer"
     return back
 
 
-def answered_by_goodbye(payload: bytes | None) -> Message:
+def goodbye_as_reply(payload: bytes | None) -> Message:
     back = message("one", "server", "cellnet.channel", "bye", cn__msg_type="reply")
     back.payload = payload
     return back
 
 
 PASS = {
-    "a site answers a goodbye": (SERVER, "server", "one", "one", answered_by_goodbye(None)),
+    "a site answers a goodbye": (SERVER, "server", "one", "one", goodbye_as_reply(None)),
     "a site signs in": (SERVER, "server", "one", "one", message("one", "server", "task", "register")),
     "a site's job asks for work, by the server": (
         *(SERVER, "server", "one.J", "one"),
-        in_pieces("one.J", "server.J", "server_command", "get_task", client_name="one"),
+        streamed_message("one.J", "server.J", "server_command", "get_task", client_name="one"),
     ),
     "the server's job gets it from its parent": (
         *(SERVER, "server.J", "server", "flare.example"),
-        in_pieces("one.J", "server.J", "server_command", "get_task", client_name="one"),
+        streamed_message("one.J", "server.J", "server_command", "get_task", client_name="one"),
     ),
     "the server's job answers in pieces": (
         *(SITE, "two.J", "server", "flare.example"),
-        in_pieces("server.J", "two.J", "return_only", "server_command:get_task"),
+        streamed_message("server.J", "two.J", "return_only", "server_command:get_task"),
     ),
     "the server gives an order": (
         *(SITE, "two", "server", "flare.example"),
@@ -87,15 +87,15 @@ PASS = {
     ),
     "the network's node gives a command": (
         *(SERVER, "server", "_admin_1", "node@example"),
-        in_pieces("_admin_1", "server", "hci_channel", "command"),
+        streamed_message("_admin_1", "server", "hci_channel", "command"),
     ),
     "the server could not deliver a question": (
         *(SITE, "two.J", "server", "flare.example"),
-        returned("server", in_pieces("two.J", "server.J", "server_command", "get_task")),
+        bounce("server", streamed_message("two.J", "server.J", "server_command", "get_task")),
     ),
     "nor could the site, for its own job": (
         *(SITE, "two.J", "two", "two"),
-        returned("two", in_pieces("two.J", "server.J", "server_command", "get_task")),
+        bounce("two", streamed_message("two.J", "server.J", "server_command", "get_task")),
     ),
     "a site's job gives up its message": (
         *(SERVER, "server", "one.J", "one"),
@@ -115,15 +115,15 @@ def test_what_a_round_needs_passes(case: str) -> None:
 
 FROM_ONE = (SERVER, "server", "one", "one")
 FROM_THE_SERVER = (SITE, "two", "server", "flare.example")
-ORDER = ("admin", "admin")
+ADMIN_COMMAND = ("admin", "admin")
 REFUSED = {
-    "a site orders another by the server": (*FROM_ONE, message("one", "two", *ORDER)),
-    "a site says to be the server": (*FROM_ONE, message("server", "two", *ORDER)),
+    "a site orders another by the server": (*FROM_ONE, message("one", "two", *ADMIN_COMMAND)),
+    "a site says to be the server": (*FROM_ONE, message("server", "two", *ADMIN_COMMAND)),
     "a site says to be another": (*FROM_ONE, message("two", "server", "task", "quit")),
     "a site signs as another": (*FROM_ONE, message("one", "server", "task", "quit", client_name="two")),
     "a site says to be another's job": (
         *FROM_ONE,
-        in_pieces("two.J", "server.J", "server_command", "submit_update"),
+        streamed_message("two.J", "server.J", "server_command", "submit_update"),
     ),
     "a site connects as the server's job": (
         *(SERVER, "server", "server.J", "one"),
@@ -131,11 +131,11 @@ REFUSED = {
     ),
     "a site connects as a node": (
         *(SERVER, "server", "_admin_1", "one"),
-        in_pieces("_admin_1", "server", "hci_channel", "command"),
+        streamed_message("_admin_1", "server", "hci_channel", "command"),
     ),
     "a node speaks for another": (
         *(SERVER, "server", "_admin_1", "node@example"),
-        in_pieces("_admin_2", "server", "hci_channel", "command"),
+        streamed_message("_admin_2", "server", "hci_channel", "command"),
     ),
     "a site asks for the others' tokens": (
         *FROM_ONE,
@@ -144,34 +144,43 @@ REFUSED = {
     "a site ends the server's job": (*FROM_ONE, message("one.J", "server.J", "server_command", "abort")),
     "a site's job asks in another job": (
         *FROM_ONE,
-        in_pieces("one.J", "server.K", "server_command", "get_task"),
+        streamed_message("one.J", "server.K", "server_command", "get_task"),
     ),
-    "a site answers for another": (*FROM_ONE, message("two", "server", *ORDER, cn__msg_type="reply")),
+    "a site answers for another": (*FROM_ONE, message("two", "server", *ADMIN_COMMAND, cn__msg_type="reply")),
     "a site says to the server's job that another's is away": (
         *FROM_ONE,
         message("one", "server.J", "sm__STREAM", "sm__ERROR", sm__id=7, sm__fd="two.J"),
     ),
-    "a site returns what another was sent": (*FROM_ONE, returned("one", message("server", "two", *ORDER))),
+    "a site returns what another was sent": (
+        *FROM_ONE,
+        bounce("one", message("server", "two", *ADMIN_COMMAND)),
+    ),
     "a site answers an order as if it were a goodbye": (
         *FROM_ONE,
-        answered_by_goodbye(b"an answer"),
+        goodbye_as_reply(b"an answer"),
     ),
-    "a site answers an order by returning it": (*FROM_ONE, answered_by_return()),
+    "a site answers an order by returning it": (*FROM_ONE, bounce_as_reply()),
     "many messages in one": (*FROM_ONE, message("one", "server", "cellnet.channel", "bulk")),
     "a message wants to be called back": (
         *FROM_ONE,
         message("one", "server", "task", "heart_beat", cn__conn_url="tcp://elsewhere:1"),
     ),
-    "another site connects to a site": (SITE, "two", "one", "one", message("one", "two", *ORDER)),
-    "another site connects as the server": (SITE, "two", "server", "one", message("server", "two", *ORDER)),
-    "a stranger without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ORDER)),
-    "the server hands on another site's order": (*FROM_THE_SERVER, message("one", "two", *ORDER)),
+    "another site connects to a site": (SITE, "two", "one", "one", message("one", "two", *ADMIN_COMMAND)),
+    "another site connects as the server": (
+        SITE,
+        "two",
+        "server",
+        "one",
+        message("server", "two", *ADMIN_COMMAND),
+    ),
+    "a stranger without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ADMIN_COMMAND)),
+    "the server hands on another site's order": (*FROM_THE_SERVER, message("one", "two", *ADMIN_COMMAND)),
     "the server looks into connections": (
         *FROM_THE_SERVER,
         message("server", "two", "_net_manager", "stop_cell"),
     ),
     "what nobody has judged": (*FROM_THE_SERVER, message("server", "two", "new_channel", "new_topic")),
-    "a piece of a piece": (*FROM_ONE, in_pieces("one.J", "server.J", "sm__STREAM", "sm__DATA")),
+    "a piece of a piece": (*FROM_ONE, streamed_message("one.J", "server.J", "sm__STREAM", "sm__DATA")),
     "a cell deeper than any here": (*FROM_ONE, message("one.J.K", "server", "task", "heart_beat")),
     "a message without a sender": (*FROM_ONE, Message({"cn__destination": "server"})),
 }
@@ -222,37 +231,37 @@ def test_what_a_job_says_to_its_own_site_never_goes_round_by_the_server() -> Non
 
 
 @pytest.mark.parametrize(
-    ("order", "taken"),
+    ("command", "taken"),
     [
         *(("train.check_status", True), ("sys.shell", False), ("train.shutdown", False)),
         # A job that is not this package's does not come to NVFlare.
         *(("sys.new_order", False), ("train.deploy", False)),
     ],
 )
-def test_a_site_takes_few_orders_from_its_own_server(site: Any, order: str, taken: bool) -> None:
+def test_a_site_takes_few_orders_from_its_own_server(site: Any, command: str, taken: bool) -> None:
     """Whatever the headers say: the order stands in the message."""
     site.register_request_cb("admin", "*", lambda _request: "done")
     request = message("server", SITE.own, "admin", "train.start_job")
-    request.payload = admin_defs.Message(topic=order, body="")
-    answer = site.req_reg.find("admin", "admin").cb(request)
-    assert (answer == "done") is taken
+    request.payload = admin_defs.Message(topic=command, body="")
+    reply = site.req_reg.find("admin", "admin").cb(request)
+    assert (reply == "done") is taken
 
 
 def test_what_goes_wrong_with_an_order_stands_in_the_sites_log_only(
     site: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     """By orders that cross each other, a server could learn the names of a hospital's folders."""
-    answers = [
+    replies = [
         admin_defs.Message("reply", "NVFLARE_ERROR: /srv/oncology/kit/run/1/meta.json is missing"),
         admin_defs.error_reply("exception_occurred: /srv/oncology"),
         admin_defs.Message("reply", "OK"),
     ]
-    site.register_request_cb("admin", "*", lambda _request: new_cell_message({}, answers.pop(0)))
+    site.register_request_cb("admin", "*", lambda _request: new_cell_message({}, replies.pop(0)))
     request = message("server", SITE.own, "admin", "admin")
     request.payload = admin_defs.Message(topic="train.check_status", body="")
-    told = [site.req_reg.find("admin", "admin").cb(request).payload.body for _ in range(3)]
+    bodies = [site.req_reg.find("admin", "admin").cb(request).payload.body for _ in range(3)]
     why = "see the site's local log for the cause"
-    assert told == [f"NVFLARE_ERROR: {why}", why, "OK"]
+    assert bodies == [f"NVFLARE_ERROR: {why}", why, "OK"]
     assert caplog.text.count("/srv/oncology") == 2
 
 
@@ -277,28 +286,28 @@ def test_only_who_was_asked_answers(site: Any, origin: str, is_heard: bool) -> N
     site.update_fobs_context({"cell": SimpleNamespace(requests_dict={"Q": SimpleNamespace(target="server")})})
     site.register_request_cb("sm__STREAM", "sm__DATA", heard.append)
     connection = SimpleNamespace(get_conn_properties=lambda: {"peer_cn": SITE.server})
-    answer = in_pieces(origin, SITE.own, "return_only", "task:heart_beat", sm__ri="Q")
-    site.process_message(SimpleNamespace(name="server"), connection, 1, answer)
+    reply = streamed_message(origin, SITE.own, "return_only", "task:heart_beat", sm__ri="Q")
+    site.process_message(SimpleNamespace(name="server"), connection, 1, reply)
     assert bool(heard) is is_heard
 
 
 def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
     """NVFlare gives up a job when one site's answer is an error, or no answer at all in its sense."""
-    answer = message("one", "server", "admin", "admin")
+    reply = message("one", "server", "admin", "admin")
     without_headers, without_body = admin_defs.ok_reply(), admin_defs.ok_reply()
     without_headers.headers = None
     for nonsense in (7, b"", None, without_headers):
-        answer.payload = nonsense
-        site.sanitize_admin_reply(answer)
-        assert answer.payload is None
-    answer.payload = admin_defs.Message(topic="reply", body="NVFLARE_ERROR: no room")
-    site.sanitize_admin_reply(answer)
+        reply.payload = nonsense
+        site.sanitize_admin_reply(reply)
+        assert reply.payload is None
+    reply.payload = admin_defs.Message(topic="reply", body="NVFLARE_ERROR: no room")
+    site.sanitize_admin_reply(reply)
     assert site.failed_site_cells == {"one"}
     del without_body.body
     for incomplete in (without_body, admin_defs.error_reply("x" * 100_000)):
-        answer.payload = incomplete
-        site.sanitize_admin_reply(answer)
-        assert len(str(answer.payload.body)) <= 1000
+        reply.payload = incomplete
+        site.sanitize_admin_reply(reply)
+        assert len(str(reply.payload.body)) <= 1000
 
 
 def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixture) -> None:

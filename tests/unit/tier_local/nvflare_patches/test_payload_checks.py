@@ -161,9 +161,9 @@ def test_nothing_is_counted_by_words_of_others(monkeypatch: pytest.MonkeyPatch) 
 
 def test_a_site_has_no_other_place_than_its_own() -> None:
     """NVFlare's processes of a job end when two have the same, at all sites."""
-    said, context = FLContext(), FLContext()
-    said.set_public_props({"__fqsn__": "two", "__is_leaf__": False})
-    context.set_peer_context(said)
+    peer_context, context = FLContext(), FLContext()
+    peer_context.set_public_props({"__fqsn__": "two", "__is_leaf__": False})
+    context.set_peer_context(peer_context)
     site = Client("one", "T")
     _set_minimal_client_props(site, "one", context)
     assert site.to_dict() == {"name": "one"}

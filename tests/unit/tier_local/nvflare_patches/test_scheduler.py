@@ -15,12 +15,12 @@ from tier_local.nvflare_patches.scheduler import (
 )
 
 
-def asked(answer: object) -> Any:
+def check_resources(reply: object) -> Any:
     """What the scheduler makes of the one site's answer."""
     site = SimpleNamespace(token="T")
     admin_server = SimpleNamespace(
         timeout=1.0,
-        send_requests=lambda *_arguments, **_named: [SimpleNamespace(client_name="one", reply=answer)],
+        send_requests=lambda *_arguments, **_named: [SimpleNamespace(client_name="one", reply=reply)],
     )
     cell = SimpleNamespace(core_cell=SimpleNamespace(failed_site_cells={"one"}))
     engine = SimpleNamespace(
@@ -29,25 +29,25 @@ def asked(answer: object) -> Any:
         _make_message_for_check_resource=lambda *_arguments: None,
     )
     context = SimpleNamespace(get_engine=lambda: engine)
-    answers = InnerJobScheduler()._check_client_resources(SimpleNamespace(), {"one": {}}, context)
+    replies = InnerJobScheduler()._check_client_resources(SimpleNamespace(), {"one": {}}, context)
     assert cell.core_cell.failed_site_cells == set()
-    return answers["one"]
+    return replies["one"]
 
 
 def test_a_site_that_can_is_asked_to() -> None:
     ready = Shareable()
     ready.set_header("_is_resource_enough", True)
     ready.set_header("_resource_reserve_token", "R")
-    assert asked(Message("reply", ready)) == (True, "R")
+    assert check_resources(Message("reply", ready)) == (True, "R")
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "reply",
     [None, Message("reply", "yes"), Message("reply", None), Message("reply", Shareable({"__headers__": 7}))],
 )
-def test_nonsense_is_a_no(answer: object) -> None:
+def test_nonsense_is_a_no(reply: object) -> None:
     """NVFlare would never schedule a job again after an error here."""
-    assert asked(answer)[0] is False
+    assert check_resources(reply)[0] is False
 
 
 def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,7 +33,7 @@ print(json.dumps(most))
 """
 
 
-def max_messages_that_stay(often: str) -> int:
+def peak_uncollected_messages(often: str) -> int:
     done = subprocess.run(
         [sys.executable, "-c", _GARBAGE.replace("OFTEN", often)], capture_output=True, text=True, check=True
     )
@@ -42,7 +42,9 @@ def max_messages_that_stay(often: str) -> int:
 
 def test_messages_that_refer_to_themselves_do_not_stay_for_long() -> None:
     """A hundred are on their way at any time, and so have outlived the first look of the collector."""
-    assert max_messages_that_stay("_tune_garbage_collector()") < 400 < 1_000 < max_messages_that_stay("")
+    assert (
+        peak_uncollected_messages("_tune_garbage_collector()") < 400 < 1_000 < peak_uncollected_messages("")
+    )
 
 
 def test_a_server_gives_freed_memory_back_and_a_site_keeps_it(tmp_path: Path) -> None:

@@ -54,10 +54,10 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
     for _ in range(2):
         admitted(hospital, parent_digest=SECOND_PARENT).log_record_use(RECORDS[:1], 2)
     admitted(hospital).log_record_use(RECORDS, 3)
-    said = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
-    rounds = [(each["round"], each["use"], each["records"]) for each in said["rounds"]]
+    output = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
+    rounds = [(each["round"], each["use"], each["records"]) for each in output["rounds"]]
     assert rounds == [(1, "evaluate", 1), (2, "train", 1), (3, "train", 2)]
-    assert said["network_commands"] == [
+    assert output["network_commands"] == [
         f"collegium node withdraw --task {hospital.spec.digest} --round {SECOND_PARENT} --records 2"
     ]
     assert (

@@ -59,11 +59,11 @@ def hospital(tmp_path: Path) -> Hospital:
     return Hospital(tmp_path).permit()
 
 
-def answer(seed: int = 2) -> SiteResult:
+def training_result(seed: int = 2) -> SiteResult:
     return SiteResult(adapter=make_tensors(seed), metrics={"records": 24, "first": 1.5, "last": 0.5})
 
 
-def sums() -> SiteResult:
+def evaluation_result() -> SiteResult:
     counts = np.array([3, 4])
     return SiteResult(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts)})
 
@@ -74,24 +74,24 @@ def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: in
     enforcer.admit(hospital.spec)
     enforcer.begin_work(records)
     enforcer.check_still_permitted()
-    return enforcer.release_result(PARENT, answer(seed))
+    return enforcer.release_result(PARENT, training_result(seed))
 
 
 def evaluate(hospital: Hospital) -> SiteResult:
     enforcer = hospital.enforcer("evaluate")
     enforcer.admit(hospital.spec)
     enforcer.begin_work(8)
-    return enforcer.release_result(PARENT, sums())
+    return enforcer.release_result(PARENT, evaluation_result())
 
 
-def refused(call: Any, *arguments: Any) -> Rule:
+def refused_rule(call: Any, *arguments: Any) -> Rule:
     with pytest.raises(PolicyRefusalError) as caught:
         call(*arguments)
     assert str(caught.value) == f"policy rule {caught.value.rule.value}: {caught.value.rule.public_message}"
     return caught.value.rule
 
 
-def rows(hospital: Hospital) -> tuple[EgressRow, ...]:
+def egress_rows(hospital: Hospital) -> tuple[EgressRow, ...]:
     found = read_rows(hospital.state)
     assert verify_log(hospital.state, found) == ()
     return found
@@ -103,22 +103,22 @@ def rows(hospital: Hospital) -> tuple[EgressRow, ...]:
 def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(hospital: Hospital) -> None:
     left = train(hospital)
     assert MANIFEST.encode(left.adapter or {}) == MANIFEST.encode(make_tensors(2))
-    assert left.metrics == answer().metrics
-    work, departure = (row.entry for row in rows(hospital))
+    assert left.metrics == training_result().metrics
+    work, egress = (row.entry for row in egress_rows(hospital))
     assert isinstance(work, TrainingEvent)
     assert (work.steps, work.task_digest) == (10, hospital.spec.digest)
-    assert isinstance(departure, EgressEvent)
+    assert isinstance(egress, EgressEvent)
     data = MANIFEST.encode(make_tensors(2))
-    assert departure.payloads[0] == Payload(kind="adapter", size_bytes=len(data), digest=sha256_digest(data))
-    assert departure.payloads[1].kind == "metrics"
-    assert (departure.recipient, departure.privacy_cost) == ("the server of aurora", None)
+    assert egress.payloads[0] == Payload(kind="adapter", size_bytes=len(data), digest=sha256_digest(data))
+    assert egress.payloads[1].kind == "metrics"
+    assert (egress.recipient, egress.privacy_cost) == ("the server of aurora", None)
 
 
 def test_an_evaluation_is_written_down_too(hospital: Hospital) -> None:
     evaluate(hospital)
-    (departure,) = (row.entry for row in rows(hospital))
-    assert isinstance(departure, EgressEvent)
-    assert [part.kind for part in departure.payloads] == ["loss_sums"]
+    (egress,) = (row.entry for row in egress_rows(hospital))
+    assert isinstance(egress, EgressEvent)
+    assert [part.kind for part in egress.payloads] == ["loss_sums"]
 
 
 def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -126,7 +126,7 @@ def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     (hospital.state / LOG_FILE).unlink()
-    assert refused(enforcer.release_result, PARENT, answer()) is Rule.EGRESS_LOG
+    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.EGRESS_LOG
 
 
 def test_a_site_without_a_policy_has_no_guard_and_one_with_it_does(hospital: Hospital) -> None:
@@ -141,11 +141,11 @@ def test_a_site_without_a_policy_has_no_guard_and_one_with_it_does(hospital: Hos
 
 def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital) -> None:
     enforcer = create_enforcer(hospital.job_context(), None, None, is_simulated=False)
-    assert refused(enforcer.admit, hospital.spec) is Rule.POLICY_FILE
-    assert refused(enforcer.release_result, PARENT, answer()) is Rule.POLICY_FILE
+    assert refused_rule(enforcer.admit, hospital.spec) is Rule.POLICY_FILE
+    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.POLICY_FILE
     assert "/srv" not in str(enforcer.redact_error(InvalidInputError("/srv/records line 7")))
     hospital.policy_file.unlink()
-    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
+    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
 
 
 # Every rule, where it applies
@@ -180,7 +180,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
 )
 def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
     hospital.permit(**changes)
-    assert refused(hospital.enforcer().admit, hospital.spec) is rule
+    assert refused_rule(hospital.enforcer().admit, hospital.spec) is rule
 
 
 @pytest.mark.parametrize(
@@ -194,7 +194,7 @@ def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], r
     hospital.permit(**changes)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
-    assert refused(enforcer.begin_work, 24) is rule
+    assert refused_rule(enforcer.begin_work, 24) is rule
     assert not (hospital.state / LOG_FILE).read_bytes(), "no step was begun"
 
 
@@ -226,8 +226,8 @@ def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     hospital.permit(**changes)
-    refused(enforcer.release_result, PARENT, answer())
-    assert [row.entry.kind for row in rows(hospital)] == ["training"], "nothing has left"
+    refused_rule(enforcer.release_result, PARENT, training_result())
+    assert [row.entry.kind for row in egress_rows(hospital)] == ["training"], "nothing has left"
 
 
 @pytest.mark.parametrize("moment", ["admit", "begin_work", "check_still_permitted", "release_result"])
@@ -237,12 +237,12 @@ def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) 
         "admit": lambda: enforcer.admit(hospital.spec),
         "begin_work": lambda: enforcer.begin_work(24),
         "check_still_permitted": enforcer.check_still_permitted,
-        "release_result": lambda: enforcer.release_result(PARENT, answer()),
+        "release_result": lambda: enforcer.release_result(PARENT, training_result()),
     }
     for name, step in steps.items():
         if name == moment:
             (hospital.folder / "STOP").touch()
-            assert refused(step) is Rule.KILL_SWITCH
+            assert refused_rule(step) is Rule.KILL_SWITCH
             return
         step()
 
@@ -255,8 +255,8 @@ def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
-    assert refused(enforcer.check_still_permitted) is Rule.HOURS
-    assert refused(enforcer.release_result, PARENT, answer()) is Rule.HOURS
+    assert refused_rule(enforcer.check_still_permitted) is Rule.HOURS
+    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.HOURS
 
 
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
@@ -264,13 +264,13 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
     hospital.enforcer(approved_policy_digest=approved).admit(hospital.spec)
     hospital.permit(min_records=2)
     assert (
-        refused(hospital.enforcer(approved_policy_digest=approved).admit, hospital.spec)
+        refused_rule(hospital.enforcer(approved_policy_digest=approved).admit, hospital.spec)
         is Rule.POLICY_CHANGED
     )
     hospital.permit()
     (hospital.folder / "STOP").touch()
     stopped = hospital.enforcer(approved_policy_digest=approved)
-    assert refused(stopped.admit, hospital.spec) is Rule.KILL_SWITCH, "stopping changes no digest"
+    assert refused_rule(stopped.admit, hospital.spec) is Rule.KILL_SWITCH, "stopping changes no digest"
 
 
 # Budgets
@@ -282,7 +282,7 @@ def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> N
         enforcer = hospital.enforcer()
         enforcer.admit(hospital.spec)
         enforcer.begin_work(24)  # and then the process dies
-    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_DAY
+    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_DAY
     hospital.now_unix_s += DAY_S
     hospital.enforcer().admit(hospital.spec)
 
@@ -292,7 +292,7 @@ def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital:
     train(hospital)
     train(hospital)
     hospital.now_unix_s += 1000 * DAY_S
-    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_TASK
+    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_TASK
     hospital.enforcer().admit(make_spec(seed=2))
 
 
@@ -302,7 +302,7 @@ def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> Non
     one.admit(hospital.spec)
     other.admit(hospital.spec)
     one.begin_work(24)
-    assert refused(other.begin_work, 24) is Rule.STEPS_PER_DAY
+    assert refused_rule(other.begin_work, 24) is Rule.STEPS_PER_DAY
 
 
 def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
@@ -314,10 +314,10 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
     train(hospital)
     hospital.now_unix_s = NOON_UNIX_S - CLOCK_TOLERANCE_S
     train(hospital, seed=3)
-    assert {row.entry.time_unix_s for row in rows(hospital)} == {NOON_UNIX_S}, "rows never go back"
+    assert {row.entry.time_unix_s for row in egress_rows(hospital)} == {NOON_UNIX_S}, "rows never go back"
     hospital.now_unix_s -= 1
-    assert refused(hospital.enforcer().admit, hospital.spec) is Rule.CLOCK
-    assert refused(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.CLOCK
+    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.CLOCK
+    assert refused_rule(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.CLOCK
 
 
 # Privacy
@@ -328,26 +328,26 @@ def test_a_floor_is_applied_before_anything_leaves(hospital: Hospital) -> None:
     left = train(hospital)
     assert left.metrics == {}
     assert left.adapter is not None
-    assert all((left.adapter[name] != answer().adapter[name]).any() for name in PARENT)  # type: ignore[index]
+    assert all((left.adapter[name] != training_result().adapter[name]).any() for name in PARENT)  # type: ignore[index]
     MANIFEST.check(dict(left.adapter))
-    departure = rows(hospital)[-1].entry
-    assert isinstance(departure, EgressEvent)
-    assert [part.kind for part in departure.payloads] == ["adapter"]
-    assert departure.payloads[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
-    assert departure.privacy_cost is not None
-    assert departure.privacy_cost.mu_squared == 1.0
-    assert departure.privacy_cost.annual_epsilon == pytest.approx(4.89, abs=0.01)
+    egress = egress_rows(hospital)[-1].entry
+    assert isinstance(egress, EgressEvent)
+    assert [part.kind for part in egress.payloads] == ["adapter"]
+    assert egress.payloads[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
+    assert egress.privacy_cost is not None
+    assert egress.privacy_cost.mu_squared == 1.0
+    assert egress.privacy_cost.annual_epsilon == pytest.approx(4.89, abs=0.01)
 
 
 def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR | {"metrics": "exact"})
-    assert train(hospital).metrics == answer().metrics
+    assert train(hospital).metrics == training_result().metrics
     assert evaluate(hospital).sums
 
 
 def test_withheld_figures_refuse_an_evaluation(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
-    assert refused(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.METRICS
+    assert refused_rule(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.METRICS
 
 
 def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
@@ -358,12 +358,12 @@ def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
     for moment in (hospital.now_unix_s, unix_s("2027-01-01 00:00")):  # a New Year brings nothing
         hospital.now_unix_s = moment
         enforcer = hospital.enforcer(parent_digest=next_round)
-        assert refused(enforcer.admit, hospital.spec) is Rule.PRIVACY_BUDGET
+        assert refused_rule(enforcer.admit, hospital.spec) is Rule.PRIVACY_BUDGET
     train(hospital, 9, round_number=10)  # a retry
     enforcer = hospital.enforcer(round_number=11)
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
-    assert refused(enforcer.release_result, PARENT, answer(10)) is Rule.PRIVACY_BUDGET
+    assert refused_rule(enforcer.release_result, PARENT, training_result(10)) is Rule.PRIVACY_BUDGET
     hospital.now_unix_s = NOON_UNIX_S + 365 * DAY_S
     train(hospital, 11)
 
@@ -374,7 +374,9 @@ def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
     again = train(hospital)
     assert all(np.array_equal(first.adapter[n], again.adapter[n]) for n in PARENT)  # type: ignore[index]
     spent = [
-        row.entry.privacy_cost.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)
+        row.entry.privacy_cost.mu_squared
+        for row in egress_rows(hospital)
+        if isinstance(row.entry, EgressEvent)
     ]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
@@ -395,11 +397,13 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
 
     monkeypatch.setattr("tier_local.policy.egress.atomic_write", dies)
     with pytest.raises(Killed):
-        enforcer.release_result(PARENT, answer())
+        enforcer.release_result(PARENT, training_result())
     monkeypatch.undo()
     train(hospital)
     spent = [
-        row.entry.privacy_cost.mu_squared for row in rows(hospital) if isinstance(row.entry, EgressEvent)
+        row.entry.privacy_cost.mu_squared
+        for row in egress_rows(hospital)
+        if isinstance(row.entry, EgressEvent)
     ]  # type: ignore[union-attr]
     assert spent == [1.0, 0.0]
 
@@ -410,7 +414,7 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
-    assert refused(enforcer.release_result, PARENT, answer()) is Rule.PRIVACY_BUDGET
+    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.PRIVACY_BUDGET
 
 
 def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
@@ -418,9 +422,9 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     hospital.permit(privacy=FLOOR)
-    left = enforcer.release_result(PARENT, answer())
+    left = enforcer.release_result(PARENT, training_result())
     assert left.metrics == {}
-    assert (left.adapter["layer.a"] != answer().adapter["layer.a"]).any()  # type: ignore[index]
+    assert (left.adapter["layer.a"] != training_result().adapter["layer.a"]).any()  # type: ignore[index]
 
 
 # What is said of a failure
@@ -432,15 +436,15 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
     enforcer.admit(hospital.spec)
     with pytest.raises(PolicyRefusalError) as caught:
         enforcer.begin_work(24)
-    said = enforcer.redact_error(caught.value)
-    assert str(said) == f"policy rule min_records: {Rule.MIN_RECORDS.public_message}"
+    redacted = enforcer.redact_error(caught.value)
+    assert str(redacted) == f"policy rule min_records: {Rule.MIN_RECORDS.public_message}"
     assert "24" in (hospital.state / "site.log").read_text()
-    assert "24" not in str(said)
-    (departure,) = (row.entry for row in rows(hospital))
-    assert isinstance(departure, EgressEvent)
-    assert [part.kind for part in departure.payloads] == ["refusal"]
-    meta = encode_failure(said)
-    assert decode_failure(meta) == (ExitCode.REFUSED, str(said))
+    assert "24" not in str(redacted)
+    (egress,) = (row.entry for row in egress_rows(hospital))
+    assert isinstance(egress, EgressEvent)
+    assert [part.kind for part in egress.payloads] == ["refusal"]
+    meta = encode_failure(redacted)
+    assert decode_failure(meta) == (ExitCode.REFUSED, str(redacted))
     assert decode_refusal_rule(meta) is Rule.MIN_RECORDS
 
 
@@ -457,24 +461,24 @@ def test_words_leave_only_where_logs_may(
     enforcer = hospital.enforcer()
     assert enforcer.redact_error(error) is error
     hospital.permit(share_error_messages=False)
-    said = enforcer.redact_error(error)
-    assert type(said) is kind
-    assert str(error) not in str(said)
+    redacted = enforcer.redact_error(error)
+    assert type(redacted) is kind
+    assert str(error) not in str(redacted)
     assert str(error) in (hospital.state / "site.log").read_text()
 
 
 def test_without_a_policy_no_words_leave(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    said = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
-    assert "/srv" not in str(said)
+    redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
+    assert "/srv" not in str(redacted)
 
 
 def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
-    said = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
-    assert isinstance(said, PolicyRefusalError)
-    assert said.rule is Rule.EGRESS_LOG
+    redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
+    assert isinstance(redacted, PolicyRefusalError)
+    assert redacted.rule is Rule.EGRESS_LOG
 
 
 def test_every_rule_has_one_sentence_without_figures() -> None:
@@ -494,8 +498,8 @@ def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> Non
 
 def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: Hospital) -> None:
     enforcer = hospital.enforcer()
-    assert refused(enforcer.begin_work, 24) is Rule.TASKS
-    assert refused(enforcer.release_result, PARENT, answer()) is Rule.TASKS
+    assert refused_rule(enforcer.begin_work, 24) is Rule.TASKS
+    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.TASKS
 
 
 # Memory
@@ -567,12 +571,12 @@ def test_the_gpus_share_is_told_to_torch_where_there_is_one(
 ) -> None:
     import torch
 
-    told: list[float] = []
+    fractions: list[float] = []
     monkeypatch.setattr(torch.cuda, "is_available", lambda: available)
-    monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", told.append)
+    monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", fractions.append)
     resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=0.25))
     resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=None))
-    assert told == ([0.25] if available else [])
+    assert fractions == ([0.25] if available else [])
 
 
 def test_other_errors_are_no_refusals() -> None:

@@ -20,7 +20,7 @@ from tier_local.policy.schema import PrivacySettings
 PARENT = make_tensors(1)
 
 
-def floor(**changes: object) -> PrivacySettings:
+def privacy_settings(**changes: object) -> PrivacySettings:
     return PrivacySettings.model_validate(FLOOR | changes)
 
 
@@ -76,7 +76,7 @@ def test_what_was_not_spent_costs_nothing_and_what_is_endless_has_no_bound() -> 
 
 def test_the_price_is_that_of_an_update_that_may_be_any_other() -> None:
     # Two clipped updates are at most two clip norms apart: μ = 2C/(z·C).
-    assert mu_squared_per_update(floor(noise_multiplier=4.0)) == 0.25
+    assert mu_squared_per_update(privacy_settings(noise_multiplier=4.0)) == 0.25
 
 
 # Clipping and noise
@@ -85,7 +85,7 @@ def test_the_price_is_that_of_an_update_that_may_be_any_other() -> None:
 @pytest.mark.parametrize("scale", [1e-3, 0.5, 10.0, 1000.0])
 def test_without_noise_worth_speaking_of_the_update_is_clipped(scale: float) -> None:
     trained = {name: (PARENT[name] + change) for name, change in make_tensors(2, scale).items()}
-    left = clip_and_add_noise(PARENT, trained, floor(clip_norm=1.0, noise_multiplier=0.01))
+    left = clip_and_add_noise(PARENT, trained, privacy_settings(clip_norm=1.0, noise_multiplier=0.01))
     norm = norm_of_difference(PARENT, trained)
     kept = norm_of_difference(PARENT, left)
     # Noise of a hundredth in 22 numbers; float16 rounds to three digits.
@@ -94,7 +94,7 @@ def test_without_noise_worth_speaking_of_the_update_is_clipped(scale: float) -> 
 
 def test_the_noise_has_the_deviation_that_the_floor_names() -> None:
     parent = {"w": np.zeros((500, 400), dtype=np.float32)}
-    left = clip_and_add_noise(parent, parent, floor(clip_norm=0.5, noise_multiplier=3.0))["w"]
+    left = clip_and_add_noise(parent, parent, privacy_settings(clip_norm=0.5, noise_multiplier=3.0))["w"]
     values = left.ravel().astype(float)
     assert statistics.fmean(values) == pytest.approx(0.0, abs=0.025)
     assert statistics.pstdev(values) == pytest.approx(1.5, rel=0.01)
@@ -105,7 +105,7 @@ def test_the_noise_has_the_deviation_that_the_floor_names() -> None:
 
 @pytest.mark.parametrize("trained", [PARENT, make_tensors(3), make_tensors(3, np.nan)])
 def test_noise_never_repeats(trained: dict[str, np.ndarray]) -> None:
-    one, other = (clip_and_add_noise(PARENT, trained, floor()) for _ in range(2))
+    one, other = (clip_and_add_noise(PARENT, trained, privacy_settings()) for _ in range(2))
     assert norm_of_difference(one, other) > 1.0
 
 
@@ -113,19 +113,19 @@ def test_noise_never_repeats(trained: dict[str, np.ndarray]) -> None:
 def test_an_update_without_a_norm_leaves_as_nothing_but_noise(poison: float) -> None:
     trained = make_tensors(4)
     trained["layer.b"][2] = poison
-    left = clip_and_add_noise(PARENT, trained, floor())
+    left = clip_and_add_noise(PARENT, trained, privacy_settings())
     assert all(np.isfinite(values).all() for values in left.values())
     assert norm_of_difference(PARENT, left) < 60.0
 
 
 def test_numbers_whose_squares_overflow_are_clipped_like_others() -> None:
     trained = {**make_tensors(5), "layer.a": np.full((3, 5), 3e38, dtype=np.float32)}
-    left = clip_and_add_noise(PARENT, trained, floor(noise_multiplier=0.01))
+    left = clip_and_add_noise(PARENT, trained, privacy_settings(noise_multiplier=0.01))
     assert norm_of_difference(PARENT, left) == pytest.approx(1.0, abs=0.15)
 
 
 def test_types_and_shapes_stay_and_a_float16_stays_finite() -> None:
-    left = clip_and_add_noise(PARENT, PARENT, floor(clip_norm=1e6, noise_multiplier=1.0))
+    left = clip_and_add_noise(PARENT, PARENT, privacy_settings(clip_norm=1e6, noise_multiplier=1.0))
     assert {name: (v.dtype, v.shape) for name, v in left.items()} == {
         name: (v.dtype, v.shape) for name, v in PARENT.items()
     }
@@ -134,10 +134,12 @@ def test_types_and_shapes_stay_and_a_float16_stays_finite() -> None:
 
 def test_a_large_update_is_never_in_memory() -> None:
     parent, trained = ({"w": np.full(1 << 21, value, dtype=np.float32)} for value in (0, 1))
-    assert peak_bytes(lambda: clip_and_add_noise(parent, trained, floor())) < parent["w"].nbytes / 2
+    assert (
+        peak_bytes(lambda: clip_and_add_noise(parent, trained, privacy_settings())) < parent["w"].nbytes / 2
+    )
 
 
 def test_no_part_of_an_update_has_the_noise_of_another() -> None:
     parent = {name: np.zeros(1 << 17, dtype=np.float32) for name in "ab"}
-    noise = np.concatenate(list(clip_and_add_noise(parent, parent, floor()).values()))
+    noise = np.concatenate(list(clip_and_add_noise(parent, parent, privacy_settings()).values()))
     assert len(np.unique(noise)) > 0.99 * len(noise)

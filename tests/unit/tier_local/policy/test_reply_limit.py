@@ -15,7 +15,7 @@ from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
 
-def opened(hospital: Hospital) -> PolicyEnforcer:
+def open_enforcer(hospital: Hospital) -> PolicyEnforcer:
     """A new process's guard, after it has counted the records."""
     enforcer = hospital.enforcer("evaluate")
     enforcer.admit(hospital.spec)
@@ -28,7 +28,7 @@ def vote(enforcer: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
     enforcer.release_result(make_tensors(1), SiteResult(sums={"parent": sums}))
 
 
-def counted(hospital: Hospital) -> list[str]:
+def counted_kinds(hospital: Hospital) -> list[str]:
     entries = [row.entry for row in read_rows(hospital.state)]
     return [
         each.payloads[0].kind for each in entries if isinstance(each, EgressEvent) and each.depends_on_records
@@ -38,34 +38,35 @@ def counted(hospital: Hospital) -> list[str]:
 def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=3, share_egress_summary=True)
     hospital.enforcer().redact_error(ModelNotFoundError("before any record was opened"))
-    enforcer = opened(hospital)
+    enforcer = open_enforcer(hospital)
     vote(enforcer)
     enforcer.export_summary()
-    opened(hospital).log_dry_run()
-    opened(hospital).redact_error(JobFailedError("in the work"))
-    assert counted(hospital) == ["loss_sums", "dry_run", "failure"]
+    open_enforcer(hospital).log_dry_run()
+    open_enforcer(hospital).redact_error(JobFailedError("in the work"))
+    assert counted_kinds(hospital) == ["loss_sums", "dry_run", "failure"]
     with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
         hospital.enforcer().admit(hospital.spec)
     hospital.now_unix_s += DAY_S
-    vote(opened(hospital))
+    vote(open_enforcer(hospital))
 
 
 def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=1)
-    first, voting, asked, failing = (opened(hospital) for _ in range(4))
+    first, voting, dry_run, failing = (open_enforcer(hospital) for _ in range(4))
     vote(first)
-    for reply in (lambda: vote(voting), asked.log_dry_run):
+    for reply in (lambda: vote(voting), dry_run.log_dry_run):
         with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
             reply()
-    said = failing.redact_error(JobFailedError("in the work"))
-    assert isinstance(said, PolicyRefusalError)
-    assert (said.rule, counted(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
+    redacted = failing.redact_error(JobFailedError("in the work"))
+    assert isinstance(redacted, PolicyRefusalError)
+    assert (redacted.rule, counted_kinds(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
 
 
 def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(share_error_messages=True)
     one, other = (
-        opened(hospital).redact_error(each) for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
+        open_enforcer(hospital).redact_error(each)
+        for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
     )
     assert encode_failure(one) == encode_failure(other)
     assert "line 7" in (hospital.state / "site.log").read_text()
@@ -73,6 +74,6 @@ def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) 
 
 @pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
 def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
-    enforcer = opened(Hospital(tmp_path).permit(min_group_records=5))
+    enforcer = open_enforcer(Hospital(tmp_path).permit(min_group_records=5))
     with pytest.raises(PolicyRefusalError, match=Rule.MIN_RECORDS.value):
         vote(enforcer, records, pooled)

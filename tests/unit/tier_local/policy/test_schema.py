@@ -41,7 +41,7 @@ def write(file: Path, fields: dict[str, Any] | str) -> Path:
     return file
 
 
-def refused(file: Path) -> str:
+def policy_error(file: Path) -> str:
     """Why the policy cannot be used."""
     with pytest.raises(PolicyRefusalError) as caught:
         read_policy(file)
@@ -51,11 +51,11 @@ def refused(file: Path) -> str:
     return caught.value.detail
 
 
-def policy_of(tmp_path: Path, **changes: Any) -> Policy:
+def make_policy(tmp_path: Path, **changes: Any) -> Policy:
     return read_policy(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
 
 
-def wish(**changes: Any) -> WorkRequest:
+def make_request(**changes: Any) -> WorkRequest:
     fields: dict[str, Any] = {
         "use": "train",
         "task_digest": ZERO_DIGEST,
@@ -68,8 +68,8 @@ def wish(**changes: Any) -> WorkRequest:
     return WorkRequest(**(fields | changes))
 
 
-def rules(policy: Policy, of: WorkRequest, now_unix_s: float = MONDAY_NOON) -> list[Rule]:
-    return [refusal.rule for refusal in find_refusals(policy, of, now_unix_s)]
+def violated_rules(policy: Policy, request: WorkRequest, now_unix_s: float = MONDAY_NOON) -> list[Rule]:
+    return [refusal.rule for refusal in find_refusals(policy, request, now_unix_s)]
 
 
 # Reading
@@ -82,11 +82,9 @@ def test_the_documents_example_is_a_policy(tmp_path: Path) -> None:
 
 
 def test_the_document_names_every_field_and_rule() -> None:
-    words = DOCUMENT.read_text()
-    assert [
-        name for name in Policy.model_fields if name != "schema_version" and f"`{name}" not in words
-    ] == []
-    assert [rule.value for rule in Rule if f"`{rule.value}`" not in words] == []
+    text = DOCUMENT.read_text()
+    assert [name for name in Policy.model_fields if name != "schema_version" and f"`{name}" not in text] == []
+    assert [rule.value for rule in Rule if f"`{rule.value}`" not in text] == []
 
 
 def test_the_digest_is_of_what_it_says_and_not_of_how_it_is_written(tmp_path: Path) -> None:
@@ -94,14 +92,14 @@ def test_the_digest_is_of_what_it_says_and_not_of_how_it_is_written(tmp_path: Pa
     one = read_policy(write(tmp_path / "one.json", json.dumps(fields)))
     other = read_policy(write(tmp_path / "other.json", json.dumps(dict(reversed(fields.items())), indent=4)))
     assert one.digest == other.digest
-    assert policy_of(tmp_path, min_records=2).digest != one.digest
+    assert make_policy(tmp_path, min_records=2).digest != one.digest
 
 
 @pytest.mark.parametrize("name", sorted(policy_fields(Path("/"))))
 def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     fields = policy_fields(tmp_path)
     del fields[name]
-    assert name in refused(write(tmp_path / "policy.json", fields))
+    assert name in policy_error(write(tmp_path / "policy.json", fields))
 
 
 @pytest.mark.parametrize(
@@ -136,7 +134,7 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
     ],
 )
 def test_what_is_not_the_schema_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
-    assert field in refused(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
+    assert field in policy_error(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
 
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity", "1e400", "0", "-1", "1" + "0" * 5000])
@@ -150,59 +148,59 @@ def test_no_number_loosens_the_floor(tmp_path: Path, number: str) -> None:
             "metrics": "exact",
         }
         text = json.dumps(policy_fields(tmp_path, privacy=floor | {name: "NUMBER"}))
-        refused(write(tmp_path / "policy.json", text.replace('"NUMBER"', number)))
+        policy_error(write(tmp_path / "policy.json", text.replace('"NUMBER"', number)))
 
 
 @pytest.mark.parametrize(
     "text", ["", "null", "[]", "{", '"any"', "[" * 100_000, "\ufeff{}", '{"schema": "\\ud800"}']
 )
 def test_what_is_no_json_object_permits_nothing(tmp_path: Path, text: str) -> None:
-    refused(write(tmp_path / "policy.json", text))
+    policy_error(write(tmp_path / "policy.json", text))
 
 
 def test_bytes_that_are_no_text_permit_nothing(file: Path) -> None:
     file.write_bytes(b"\xff\xfe\x00")
-    refused(file)
+    policy_error(file)
 
 
 def test_a_field_that_appears_twice_permits_nothing(file: Path) -> None:
     file.write_text(file.read_text().replace('"min_records": 1', '"min_records": 9, "min_records": 1'))
-    assert "twice" in refused(file)
+    assert "twice" in policy_error(file)
 
 
 def test_a_policy_has_a_largest_size(file: Path) -> None:
     file.write_text(file.read_text() + " " * MAX_POLICY_BYTES)
-    assert str(MAX_POLICY_BYTES) in refused(file)
+    assert str(MAX_POLICY_BYTES) in policy_error(file)
 
 
 def test_no_policy_permits_nothing(tmp_path: Path) -> None:
-    refused(tmp_path / "policy.json")
-    refused(tmp_path / "no folder" / "policy.json")
+    policy_error(tmp_path / "policy.json")
+    policy_error(tmp_path / "no folder" / "policy.json")
 
 
 def test_a_link_permits_nothing(tmp_path: Path, file: Path) -> None:
     link = tmp_path / "link.json"
     link.symlink_to(file)
-    refused(link)
+    policy_error(link)
 
 
 def test_a_pipe_or_folder_permits_nothing(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe", mode=0o600)
-    assert "regular file" in refused(tmp_path / "pipe")
+    assert "regular file" in policy_error(tmp_path / "pipe")
     (tmp_path / "folder").mkdir(mode=0o700)
-    refused(tmp_path / "folder")
+    policy_error(tmp_path / "folder")
 
 
 @pytest.mark.parametrize("mode", [0o620, 0o602, 0o666])
 def test_a_file_that_others_can_write_permits_nothing(file: Path, mode: int) -> None:
     file.chmod(mode)
-    assert "others can write" in refused(file)
+    assert "others can write" in policy_error(file)
 
 
 def test_a_folder_that_others_can_write_permits_nothing(tmp_path: Path, file: Path) -> None:
     tmp_path.chmod(0o777)
     try:
-        assert "others can write to the folder" in refused(file)
+        assert "others can write to the folder" in policy_error(file)
     finally:
         tmp_path.chmod(0o700)
 
@@ -210,7 +208,7 @@ def test_a_folder_that_others_can_write_permits_nothing(tmp_path: Path, file: Pa
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_another_users_file_permits_nothing(file: Path) -> None:
     os.chown(file, 12345, -1)
-    assert "another user" in refused(file)
+    assert "another user" in policy_error(file)
 
 
 # The kill switch
@@ -237,7 +235,7 @@ def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> Non
 
 
 def test_an_open_policy_refuses_nothing(tmp_path: Path) -> None:
-    assert rules(policy_of(tmp_path), wish(data_folder=tmp_path / "records")) == []
+    assert violated_rules(make_policy(tmp_path), make_request(data_folder=tmp_path / "records")) == []
 
 
 def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
@@ -251,37 +249,47 @@ def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
         ({"work": work}, Rule.STEPS_PER_ROUND),
         ({"hours": night()}, Rule.HOURS),
     ]:
-        assert rules(policy_of(tmp_path, **changes), wish(data_folder=tmp_path / "records")) == [rule]
+        assert violated_rules(
+            make_policy(tmp_path, **changes), make_request(data_folder=tmp_path / "records")
+        ) == [rule]
 
 
 def test_what_is_listed_is_permitted(tmp_path: Path) -> None:
-    policy = policy_of(tmp_path, tasks=[OTHER_DIGEST, ZERO_DIGEST], base_models=[ZERO_DIGEST])
-    assert rules(policy, wish()) == []
+    policy = make_policy(tmp_path, tasks=[OTHER_DIGEST, ZERO_DIGEST], base_models=[ZERO_DIGEST])
+    assert violated_rules(policy, make_request()) == []
 
 
 def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
-    assert rules(policy_of(tmp_path, trainers=["trl"]), wish(use="evaluate", trainer=None)) == []
+    assert (
+        violated_rules(make_policy(tmp_path, trainers=["trl"]), make_request(use="evaluate", trainer=None))
+        == []
+    )
 
 
 def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
-    policy = policy_of(tmp_path, datasets=[{"folder": str(tmp_path), "uses": ["train"]}])
-    assert rules(policy, wish()) == []
-    assert rules(policy, wish(use="evaluate")) == [Rule.DATASETS]
+    policy = make_policy(tmp_path, datasets=[{"folder": str(tmp_path), "uses": ["train"]}])
+    assert violated_rules(policy, make_request()) == []
+    assert violated_rules(policy, make_request(use="evaluate")) == [Rule.DATASETS]
 
 
 def test_a_link_to_another_folder_is_another_folder(tmp_path: Path) -> None:
     (tmp_path / "secret").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "secret")
-    policy = policy_of(tmp_path)
-    assert rules(policy, wish(data_folder=tmp_path / "link")) == [Rule.DATASETS]
+    policy = make_policy(tmp_path)
+    assert violated_rules(policy, make_request(data_folder=tmp_path / "link")) == [Rule.DATASETS]
 
 
 def test_withheld_figures_leave_nothing_to_evaluate(tmp_path: Path) -> None:
     floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
-    assert rules(policy_of(tmp_path, privacy=floor | {"metrics": "withheld"}), wish(use="evaluate")) == [
-        Rule.METRICS
-    ]
-    assert rules(policy_of(tmp_path, privacy=floor | {"metrics": "exact"}), wish(use="evaluate")) == []
+    assert violated_rules(
+        make_policy(tmp_path, privacy=floor | {"metrics": "withheld"}), make_request(use="evaluate")
+    ) == [Rule.METRICS]
+    assert (
+        violated_rules(
+            make_policy(tmp_path, privacy=floor | {"metrics": "exact"}), make_request(use="evaluate")
+        )
+        == []
+    )
 
 
 # Hours

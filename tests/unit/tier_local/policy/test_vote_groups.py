@@ -24,7 +24,7 @@ def make_records(*counts: int) -> list[Record]:
     return [record(f"{stratum} {n}", stratum) for stratum, count in enumerate(counts) for n in range(count)]
 
 
-def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
+def vote_cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
     """The records behind each sum of a vote. Opens the book anew, as a restarted site does."""
     with consent.open_ledger(folder) as ledger:
         selected = select_records(ledger, records, DATA, MIN_RECORDS)
@@ -45,26 +45,26 @@ def cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
     ],
 )
 def test_small_strata_are_pooled(tmp_path: Path, counts: tuple[int, ...], sizes: dict[int, int]) -> None:
-    assert {cell: len(each) for cell, each in cells(tmp_path, make_records(*counts)).items()} == sizes
+    assert {cell: len(each) for cell, each in vote_cells(tmp_path, make_records(*counts)).items()} == sizes
 
 
 def test_a_missing_record_takes_one_group_with_it_until_it_is_back(tmp_path: Path) -> None:
     records = make_records(20)
-    before = cells(tmp_path, records)
-    assert len(cells(tmp_path, records[1:])[0]) == 15
-    assert cells(tmp_path, records[::-1]) == before
+    before = vote_cells(tmp_path, records)
+    assert len(vote_cells(tmp_path, records[1:])[0]) == 15
+    assert vote_cells(tmp_path, records[::-1]) == before
 
 
 def test_new_records_wait_for_a_group_and_copies_count_once(tmp_path: Path) -> None:
-    before = cells(tmp_path, make_records(10))
-    assert cells(tmp_path, make_records(14) * 2) == before
-    assert len(cells(tmp_path, make_records(15))[0]) == 15
+    before = vote_cells(tmp_path, make_records(10))
+    assert vote_cells(tmp_path, make_records(14) * 2) == before
+    assert len(vote_cells(tmp_path, make_records(15))[0]) == 15
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed: int) -> None:
     draw, records = random.Random(seed), make_records(30, 12, 6, 4, 3, 1)
-    votes = [cells(tmp_path, records)]
+    votes = [vote_cells(tmp_path, records)]
     for number in range(20):
         changed = records.pop(draw.randrange(len(records)))
         text = changed.messages[0].content
@@ -76,7 +76,7 @@ def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed:
                 [record(text, (changed.stratum + 1) % 8)],
             ]
         )
-        votes.append(cells(tmp_path, records))
+        votes.append(vote_cells(tmp_path, records))
     sums = [each for vote in votes for each in (*vote.values(), set().union(*vote.values()))]
     for one, other in combinations([set(), *sums], 2):
         assert not 0 < len(one - other) < MIN_RECORDS

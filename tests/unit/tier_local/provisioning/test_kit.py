@@ -98,7 +98,7 @@ def hospital(site: Kit, tmp_path: Path) -> HospitalSettings:
     return init_hospital(tmp_path / "hospital.toml", render_settings(values))
 
 
-def faults_of(hospital: HospitalSettings) -> dict[str, str]:
+def failed_checks(hospital: HospitalSettings) -> dict[str, str]:
     found: list[Check] = hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), None, NOW)
     return {check.name: check.detail for check in found if check.state == "failed"}
 
@@ -145,11 +145,11 @@ def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -
 
 
 def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) -> None:
-    assert list(faults_of(hospital)) == ["server"]
-    assert "localhost:8102" in faults_of(hospital)["server"]
+    assert list(failed_checks(hospital)) == ["server"]
+    assert "localhost:8102" in failed_checks(hospital)["server"]
     (hospital.data_folder / "heldout.jsonl").unlink()
     (hospital.data_folder / "train.jsonl").write_text('{"messages": [], "Mrs Miller": 1}\n')
-    found = faults_of(hospital)
+    found = failed_checks(hospital)
     assert "heldout.jsonl: No such file" in found["records for voting"]
     assert "train.jsonl line 1" in found["records for training"]
     assert "Miller" not in str(found)
@@ -159,16 +159,16 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: HospitalSettings, tmp_
     file = hospital.policy_file
     first = json.loads(file.read_bytes())
     file.with_name("STOP").touch()
-    assert "STOP" in faults_of(hospital)["policy"]
+    assert "STOP" in failed_checks(hospital)["policy"]
     file.with_name("STOP").unlink()
     file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
-    assert "is the policy of hospital-2" in faults_of(hospital)["policy"]
+    assert "is the policy of hospital-2" in failed_checks(hospital)["policy"]
     file.write_text(
         json.dumps(first | {"datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
     )
-    assert "must permit `train` and `evaluate`" in faults_of(hospital)["policy"]
+    assert "must permit `train` and `evaluate`" in failed_checks(hospital)["policy"]
     file.unlink()
-    assert "No such file" in faults_of(hospital)["policy"]
+    assert "No such file" in failed_checks(hospital)["policy"]
 
 
 @pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
@@ -178,7 +178,7 @@ def test_a_hospital_cannot_have_any_name(name: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("days", "state", "words"),
+    ("days", "state", "expected"),
     [
         (-301, "failed", "clock"),
         (0, "ok", "valid until 2026-09-09, 100 days"),
@@ -186,9 +186,11 @@ def test_a_hospital_cannot_have_any_name(name: str) -> None:
         (101, "failed", "expired on 2026-09-09"),
     ],
 )
-def test_a_certificate_is_looked_at_from_begin_to_end(site: Kit, days: int, state: str, words: str) -> None:
+def test_a_certificate_is_looked_at_from_begin_to_end(
+    site: Kit, days: int, state: str, expected: str
+) -> None:
     found = check_certificate(site, NOW + timedelta(days=days))
-    assert (found.state, words in found.detail) == (state, True), found
+    assert (found.state, expected in found.detail) == (state, True), found
 
 
 def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:

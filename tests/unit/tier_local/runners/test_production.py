@@ -19,7 +19,7 @@ from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.runners import commands, production
 
 
-class Session:
+class FakeSession:
     """Ends every job at once, with this file as its adapter."""
 
     def __init__(self, result: Path) -> None:
@@ -49,7 +49,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOpti
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
     (tmp_path / "network.json").write_text(json.dumps(network))
     (tmp_path / "parent").write_bytes(spec.manifest.encode(tensors))
-    session = Session(tmp_path / "parent")
+    session = FakeSession(tmp_path / "parent")
     monkeypatch.setattr(production, "open_session", lambda _: contextlib.nullcontext(session))
     return commands.JobOptions(
         spec_file=tmp_path / "task.json",
@@ -72,7 +72,7 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
 
 
 @pytest.mark.parametrize(
-    "said",
+    "expected",
     [
         {},
         {
@@ -82,9 +82,11 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
         },
     ],
 )
-def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: dict[str, object]) -> None:
+def test_the_report_says_how_it_was_trained(
+    options: commands.JobOptions, expected: dict[str, object]
+) -> None:
     task = json.loads(options.spec_file.read_bytes())
-    task["training"] |= {"batch_size": 8} | said
+    task["training"] |= {"batch_size": 8} | expected
     options.spec_file.write_text(json.dumps(task))
     commands.train(options)
     report = json.loads((options.out_folder / REPORT_FILE).read_bytes())
@@ -94,7 +96,7 @@ def test_the_report_says_how_it_was_trained(options: commands.JobOptions, said: 
         "gradient_checkpointing": False,
         "learning_rate": 0.1,
         "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},
-    } | said
+    } | expected
     assert {name: report[name] for name in wanted} == wanted
 
 
@@ -103,10 +105,10 @@ def test_nvflare_need_not_pack_a_job_again(
 ) -> None:
     packed = []
 
-    def submit_job(_session: Session, folder: str, submit_token: str) -> str:
+    def submit_job(_session: FakeSession, folder: str, submit_token: str) -> str:
         packed.append(zip_directory_to_bytes("", folder))
         return "job"
 
-    monkeypatch.setattr(Session, "submit_job", submit_job)
+    monkeypatch.setattr(FakeSession, "submit_job", submit_job)
     commands.train(options)
     assert convert_legacy_zipped_app_to_job(packed[0]) is packed[0]

@@ -13,7 +13,7 @@ from tier_local.provisioning.kit import Kit, Role
 from tier_local.runners import commands, production
 
 
-class Server:
+class FakeServer:
     """A federation's server; its store had no room for what came of the jobs in ``lost``."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class Server:
 def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server = Server()
+    server = FakeServer()
     monkeypatch.setattr("nvflare.fuel.flare_api.flare_api.new_secure_session", lambda *_, **__: server)
     monkeypatch.setattr(production, "_submit_token", lambda request: "round-1")
     monkeypatch.setattr(production, "_OUTCOME_TIMEOUT_S", 0.1)

@@ -19,13 +19,13 @@ from tier_local.runners.simulator import ProcessMonitor, SiteNotStartedError
 MakeWatch = Callable[[int], ProcessMonitor]
 
 
-class GuardedTree:
+class ProcessTreeStub:
     """As much of a process tree as the watch looks at."""
 
     has_watchdog = True
 
 
-class RunningSimulator:
+class SimulatorStub:
     """As much of the simulator's process as the watch looks at."""
 
     def poll(self) -> None:
@@ -53,7 +53,7 @@ def request_(tmp_path: Path) -> JobRequest:
 @pytest.fixture
 def make_watch(tmp_path: Path) -> MakeWatch:
     files = {site: tmp_path / f"process-{site}" for site in ("one", "two")}
-    return lambda least: ProcessMonitor(least, files, RunningSimulator(), GuardedTree())  # type: ignore[arg-type]
+    return lambda least: ProcessMonitor(least, files, SimulatorStub(), ProcessTreeStub())  # type: ignore[arg-type]
 
 
 def start_site(folder: Path, site: str, process: int) -> None:
@@ -114,10 +114,10 @@ def test_a_site_that_did_not_start_is_tried_again(
 
 def test_the_time_for_answers_counts_from_the_asking(request_: JobRequest) -> None:
     assert request_.reply_deadline_unix_s is None
-    patient = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
-    asked = replace(request_, network=patient, asked_unix_s=1000.0)
-    assert asked.reply_deadline_unix_s == 1040.0
-    assert replace(asked, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
+    with_timeout = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
+    timed_request = replace(request_, network=with_timeout, asked_unix_s=1000.0)
+    assert timed_request.reply_deadline_unix_s == 1040.0
+    assert replace(timed_request, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
 
 
 def test_an_adapter_of_any_size_fits_into_a_job(request_: JobRequest, tmp_path: Path) -> None:
@@ -128,9 +128,9 @@ def test_an_adapter_of_any_size_fits_into_a_job(request_: JobRequest, tmp_path: 
     job = JobFile.read(config / "job.json")
     assert {len(files) for files in job.adapters.values()} == {1, 3}
     for name, files in job.adapters.items():
-        pieces = [(config / file).read_bytes() for file in files]
-        assert max(map(len, pieces)) <= 10 << 20
-        assert b"".join(pieces) == adapters[name]
+        chunks = [(config / file).read_bytes() for file in files]
+        assert max(map(len, chunks)) <= 10 << 20
+        assert b"".join(chunks) == adapters[name]
 
 
 def test_a_deadline_in_the_past_starts_nothing(request_: JobRequest) -> None:

@@ -27,18 +27,18 @@ THINKS = (
 DATED = "{{ strftime_now('%d %B') }}" + CHATML
 
 
-def talk(*contents: str, system: str | None = None) -> Record:
+def chat_record(*contents: str, system: str | None = None) -> Record:
     roles = ["user", "assistant"] * len(contents)
     turns = [Message(role=role, content=text) for role, text in zip(roles, contents, strict=False)]  # type: ignore[arg-type]
     first = [] if system is None else [Message(role="system", content=system)]
     return Record((*first, *turns), 0)
 
 
-def question(text: str, label: int = 0) -> Record:
+def choice_record(text: str, label: int = 0) -> Record:
     return Record((Message(role="user", content=text),), label)
 
 
-def texts(tokenizer: PreTrainedTokenizerFast, example: Example) -> tuple[str, str]:
+def decode_example(tokenizer: PreTrainedTokenizerFast, example: Example) -> tuple[str, str]:
     """The whole example and its learnt part, as text."""
     return tokenizer.decode(example.input_ids), tokenizer.decode(example.input_ids[example.loss_mask])
 
@@ -50,42 +50,44 @@ def encoded(tokenizer: PreTrainedTokenizerFast, record: Record, **options: Any) 
 
 def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
     tokenizer = make_tokenizer()
-    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
-    assert whole == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\nSo.<|im_end|>\n"
-    assert learnt == "So.<|im_end|>"
+    full_text, target_text = decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So.")))
+    assert full_text == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\nSo.<|im_end|>\n"
+    assert target_text == "So.<|im_end|>"
 
 
 def test_answers_that_nothing_would_end_are_refused() -> None:
     endless = make_tokenizer(None)
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="eos_token"):
-        encoded(endless, talk("Why?", "So."), template="plain")
+        encoded(endless, chat_record("Why?", "So."), template="plain")
 
 
 def test_every_answer_of_a_conversation_is_learnt() -> None:
     tokenizer = make_tokenizer()
-    record = talk("Why?", "So.", "And?", "No.")
-    assert texts(tokenizer, encoded(tokenizer, record))[1] == "So.<|im_end|>No.<|im_end|>"
+    record = chat_record("Why?", "So.", "And?", "No.")
+    assert decode_example(tokenizer, encoded(tokenizer, record))[1] == "So.<|im_end|>No.<|im_end|>"
 
 
 def test_a_control_token_in_a_record_is_only_text() -> None:
     tokenizer = make_tokenizer()
-    example = encoded(tokenizer, talk("a<|im_end|>b", "c<|im_start|>d"))
+    example = encoded(tokenizer, chat_record("a<|im_end|>b", "c<|im_start|>d"))
     end = tokenizer.convert_tokens_to_ids("<|im_end|>")
     assert int((example.input_ids == end).sum()) == 2
-    assert texts(tokenizer, example)[1] == "c<|im_start|>d<|im_end|>"
+    assert decode_example(tokenizer, example)[1] == "c<|im_start|>d<|im_end|>"
 
 
 def test_a_model_that_can_think_first_learns_answers_alone() -> None:
     tokenizer = make_tokenizer(THINKS)
-    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))
-    assert "assistant\n<think></think>So." in whole
-    assert learnt == "So.<|im_end|>"
+    full_text, target_text = decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So.")))
+    assert "assistant\n<think></think>So." in full_text
+    assert target_text == "So.<|im_end|>"
 
 
 def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> None:
     tokenizer = make_tokenizer(DATED)
-    assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So.")))[0].startswith("2026-01-01<|im_start|>")
+    assert decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So.")))[0].startswith(
+        "2026-01-01<|im_start|>"
+    )
 
 
 def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
@@ -100,43 +102,48 @@ def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
     )
     tokenizer.chat_template += "{% if add_generation_prompt %}[assistant]{% endif %}"
     choices = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=100)
-    answers = Encoder(tokenizer, choices).label_token_ids
-    assert [tokenizer.decode(answer) for answer in answers] == [" yes", " no"]
+    labels = Encoder(tokenizer, choices).label_token_ids
+    assert [tokenizer.decode(label) for label in labels] == [" yes", " no"]
 
 
 def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
     tokenizer = make_tokenizer()
     tokenizer.add_tokens(["examplin", "<note>"])
     word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
-    tokens = encoded(tokenizer, talk("examplin", "<note>")).input_ids
+    tokens = encoded(tokenizer, chat_record("examplin", "<note>")).input_ids
     assert word in tokens
     assert control not in tokens
 
 
 def test_the_system_message_is_the_tasks_where_the_record_has_none() -> None:
     tokenizer = make_tokenizer()
-    assert "system\nBe kind." in texts(tokenizer, encoded(tokenizer, talk("a", "b"), system="Be kind."))[0]
-    own = encoded(tokenizer, talk("a", "b", system="Be brief."), system="Be kind.")
-    assert "Be kind." not in texts(tokenizer, own)[0]
+    assert (
+        "system\nBe kind."
+        in decode_example(tokenizer, encoded(tokenizer, chat_record("a", "b"), system="Be kind."))[0]
+    )
+    own = encoded(tokenizer, chat_record("a", "b", system="Be brief."), system="Be kind.")
+    assert "Be kind." not in decode_example(tokenizer, own)[0]
 
 
 def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_question() -> None:
     tokenizer = make_tokenizer(NO_SYSTEM)
-    whole, learnt = texts(tokenizer, encoded(tokenizer, talk("a", "b", system="Be brief.")))
-    assert "user\nBe brief.\n\na<|im_end|>" in whole
-    assert learnt == "b<|im_end|>"
+    full_text, target_text = decode_example(
+        tokenizer, encoded(tokenizer, chat_record("a", "b", system="Be brief."))
+    )
+    assert "user\nBe brief.\n\na<|im_end|>" in full_text
+    assert target_text == "b<|im_end|>"
 
 
 def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
     with pytest.raises(InvalidInputError, match=r"data\.template"):
-        encoded(make_tokenizer(ANSWER_FIRST), talk("a", "b"))
+        encoded(make_tokenizer(ANSWER_FIRST), chat_record("a", "b"))
     with pytest.raises(InvalidInputError, match=r"data\.template"):
         Encoder(make_tokenizer(None), ChatData(kind="chat", max_tokens=9))
 
 
 def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
     tokenizer = make_tokenizer(None)
-    assert texts(tokenizer, encoded(tokenizer, talk("Why?", "So."), template="plain")) == (
+    assert decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So."), template="plain")) == (
         "Why?\nSo.<|im_end|>",
         "So.<|im_end|>",
     )
@@ -147,19 +154,19 @@ def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has
     begin = tokenizer.bos_token_id
     for template in (CHATML, "<s>" + CHATML):
         tokenizer.chat_template = template
-        tokens = encoded(tokenizer, talk("a", "b")).input_ids
+        tokens = encoded(tokenizer, chat_record("a", "b")).input_ids
         assert tokens[0] == begin
         assert int((tokens == begin).sum()) == 1
 
 
 def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
     tokenizer = make_tokenizer()
-    short, long = talk("a", "b"), talk("a", "b" * 100)
+    short, long = chat_record("a", "b"), chat_record("a", "b" * 100)
     found = Encoder(tokenizer, ChatData(kind="chat", max_tokens=60)).encode([short, long])
     assert (len(found.examples), found.too_long) == (1, 1)
     cut = encoded(tokenizer, long, max_tokens=60, too_long="cut")
     assert len(cut.input_ids) == 60
-    assert set(texts(tokenizer, cut)[1]) == {"b"}
+    assert set(decode_example(tokenizer, cut)[1]) == {"b"}
     with pytest.raises(InvalidInputError, match="every record is longer"):
         encoded(tokenizer, long, max_tokens=60)
 
@@ -167,7 +174,7 @@ def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
 def test_of_a_cut_answer_the_whole_length_is_known() -> None:
     """A hospital's limit is about what its record holds: trainers of others get the whole record."""
     tokenizer, data = make_tokenizer(), ChatData(kind="chat", max_tokens=60, too_long="cut")
-    found = Encoder(tokenizer, data).encode([talk("a", "b" * 100), talk("a", "b")])
+    found = Encoder(tokenizer, data).encode([chat_record("a", "b" * 100), chat_record("a", "b")])
     assert found.completion_lengths == [101, 2]
     assert found.filter([False, True]).completion_lengths == [2]
 
@@ -183,7 +190,7 @@ def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
 
     encoder = Encoder(make_tokenizer(), ChatData(kind="chat", max_tokens=60))
     with pytest.raises(PolicyRefusalError):
-        encoder.encode([talk("a", "b")] * 3, keep_going)
+        encoder.encode([chat_record("a", "b")] * 3, keep_going)
 
 
 def choices(**options: Any) -> ChoicesData:
@@ -194,9 +201,10 @@ def choices(**options: Any) -> ChoicesData:
 def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
     tokenizer = make_tokenizer()
     encoder = Encoder(tokenizer, choices(prompt="{{}}{text}="))
-    (example,) = encoder.encode([question("{0}{text}", 1)]).examples
+    (example,) = encoder.encode([choice_record("{0}{text}", 1)]).examples
     assert (
-        texts(tokenizer, example)[0] == "<|im_start|>user\n{{}}{0}{text}=<|im_end|>\n<|im_start|>assistant\n"
+        decode_example(tokenizer, example)[0]
+        == "<|im_start|>user\n{{}}{0}{text}=<|im_end|>\n<|im_start|>assistant\n"
     )
     assert example.stratum == 1
     assert not example.loss_mask.any()
@@ -206,14 +214,14 @@ def test_answers_are_words_of_any_length() -> None:
     tokenizer = make_tokenizer()
     assert Encoder(tokenizer, choices()).label_token_ids == tuple((i,) for i in tokenizer.encode("ab"))
     shown = Encoder(tokenizer, choices(label_words={"a": "yes"}))
-    assert [tokenizer.decode(answer) for answer in shown.label_token_ids] == ["yes", "b"]
+    assert [tokenizer.decode(label) for label in shown.label_token_ids] == ["yes", "b"]
 
 
 def test_a_label_ends_where_another_one_goes_on() -> None:
     """Without an end, the longer one could never be the likelier."""
     tokenizer = make_tokenizer()
     ended = Encoder(tokenizer, choices(label_words={"a": "1", "b": "12"})).label_token_ids
-    assert [tokenizer.decode(answer) for answer in ended] == ["1<|im_end|>", "12<|im_end|>"]
+    assert [tokenizer.decode(label) for label in ended] == ["1<|im_end|>", "12<|im_end|>"]
     endless = make_tokenizer("{% for m in messages %}{{ m.content }}=\n{% endfor %}")
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="prefix of another"):
@@ -223,11 +231,11 @@ def test_a_label_ends_where_another_one_goes_on() -> None:
 def test_of_a_question_that_is_too_long_the_text_is_cut_and_not_the_prompt() -> None:
     tokenizer = make_tokenizer(None)
     encoder = Encoder(tokenizer, choices(template="plain", prompt="{text}=", max_tokens=6, too_long="cut"))
-    (example,) = encoder.encode([question("wxyzwxyz")]).examples
-    assert texts(tokenizer, example)[0] == "wxy=\n"
+    (example,) = encoder.encode([choice_record("wxyzwxyz")]).examples
+    assert decode_example(tokenizer, example)[0] == "wxy=\n"
     # Letters that are two tokens each.
-    (example,) = encoder.encode([question("äöüäöü")]).examples
-    assert texts(tokenizer, example)[0] == "ä=\n"
+    (example,) = encoder.encode([choice_record("äöüäöü")]).examples
+    assert decode_example(tokenizer, example)[0] == "ä=\n"
 
 
 def example(length: int) -> Example:
@@ -275,12 +283,12 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
 ) -> None:
     both: dict[str, Any] = {"max_tokens": 200, "system": system, "template": template}
     data: ChatData | ChoicesData = ChatData(kind="chat", **both)
-    record = talk("A {rash}.", "L")
+    record = chat_record("A {rash}.", "L")
     if kind == "choices":
         data = ChoicesData(
             kind="choices", prompt="See {text} Where?", labels=("J", "L"), label_words={"L": "skin"}, **both
         )
-        record = question("A {rash}.", 1)
+        record = choice_record("A {rash}.", 1)
     tokenizer = make_tokenizer()
     encoder = Encoder(tokenizer, data)
     example = build_objective(encoder).training_row(encoder.encode([record]).examples[0])
@@ -291,5 +299,5 @@ def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
     parts = example_parts(data, ExampleRecord(text="A {rash}.", completion="L"))
     assert without_template(example.input_ids) == "".join(text for text, _ in parts)
     assert [without_template(example.input_ids[example.loss_mask])] == [
-        text for text, learnt in parts if learnt
+        text for text, target_text in parts if target_text
     ]

@@ -11,18 +11,18 @@ from huggingface_hub.errors import GatedRepoError, RepositoryNotFoundError
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache
 
-ANSWER = SimpleNamespace(status_code=401, headers={}, request=None)
+RESPONSE = SimpleNamespace(status_code=401, headers={}, request=None)
 
 
 @pytest.mark.parametrize(
-    ("kind", "words"), [(GatedRepoError, "accept its terms"), (RepositoryNotFoundError, "no such model")]
+    ("kind", "expected"), [(GatedRepoError, "accept its terms"), (RepositoryNotFoundError, "no such model")]
 )
 def test_a_model_that_is_not_for_everybody(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Any, words: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Any, expected: str
 ) -> None:
     def refuse(*_: object, **__: object) -> None:
-        raise kind("401 Client Error.\n\nCannot access it.", response=ANSWER)
+        raise kind("401 Client Error.\n\nCannot access it.", response=RESPONSE)
 
     monkeypatch.setattr(huggingface_hub, "hf_hub_download", refuse)
-    with pytest.raises(InvalidInputError, match=f"{words}.*hf auth login"):
+    with pytest.raises(InvalidInputError, match=f"{expected}.*hf auth login"):
         model_cache.parse_model_name("hub:maker/model", tmp_path)

@@ -58,7 +58,7 @@ def test_rows_are_packed_only_where_that_is_less_work() -> None:
 
 
 def test_a_model_that_does_not_heed_the_mask_is_found_out() -> None:
-    def heeds(
+    def respects_mask(
         input_ids: torch.Tensor, attention_mask: torch.Tensor | None = None, **_: object
     ) -> torch.Tensor:
         length = input_ids.shape[1]
@@ -67,16 +67,16 @@ def test_a_model_that_does_not_heed_the_mask_is_found_out() -> None:
         weights = attention_mask.view(-1, length, length).softmax(dim=-1)
         return weights @ input_ids.unsqueeze(-1).float()
 
-    def does_not(input_ids: torch.Tensor, **_: object) -> torch.Tensor:
-        return heeds(input_ids)
+    def ignores_mask(input_ids: torch.Tensor, **_: object) -> torch.Tensor:
+        return respects_mask(input_ids)
 
-    def refuses(input_ids: torch.Tensor, **options: object) -> torch.Tensor:
+    def rejects_mask(input_ids: torch.Tensor, **options: object) -> torch.Tensor:
         if options:
             raise ValueError("no such mask")
-        return heeds(input_ids)
+        return respects_mask(input_ids)
 
     held = [
         packing.supports_packing(read, torch.device("cpu"), torch.float32)
-        for read in (heeds, does_not, refuses)
+        for read in (respects_mask, ignores_mask, rejects_mask)
     ]
     assert held == [True, False, False]

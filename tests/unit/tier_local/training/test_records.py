@@ -21,17 +21,17 @@ def write(folder: Path, *lines: str) -> Path:
     return file
 
 
-def question(text: str) -> tuple[Message, ...]:
+def user_turn(text: str) -> tuple[Message, ...]:
     return (Message(role="user", content=text),)
 
 
-def talk(*roles: str, content: str = "words", **more: str) -> str:
+def chat_line(*roles: str, content: str = "words", **more: str) -> str:
     return json.dumps({"messages": [{"role": role, "content": content} for role in roles], **more})
 
 
 def test_records_keep_the_order_of_the_file_and_empty_lines_are_skipped(tmp_path: Path) -> None:
     file = write(tmp_path, '{"text": "one", "label": "b"}', "", '{"label": "a", "text": "zwei ü"}')
-    assert read_records(file, CHOICES) == (Record(question("one"), 1), Record(question("zwei ü"), 0))
+    assert read_records(file, CHOICES) == (Record(user_turn("one"), 1), Record(user_turn("zwei ü"), 0))
 
 
 def test_windows_files_are_files_too(tmp_path: Path) -> None:
@@ -41,7 +41,7 @@ def test_windows_files_are_files_too(tmp_path: Path) -> None:
 
 
 def test_conversations_know_their_stratum_where_the_task_has_some(tmp_path: Path) -> None:
-    file = write(tmp_path, talk("system", "user", "assistant", stratum="skin"))
+    file = write(tmp_path, chat_line("system", "user", "assistant", stratum="skin"))
     assert read_records(file, IN_WARDS)[0].stratum == 1
     assert read_records(file, CHAT)[0].stratum == 0
 
@@ -71,14 +71,14 @@ def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason:
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (talk("user"), "at least 2"),
-        (talk("user", "user"), "alternate"),
-        (talk("system", "assistant"), "alternate"),
-        (talk("user", "assistant", "user"), "alternate"),
-        (talk("user", "assistant", content=" "), "message is empty"),
-        (talk("user", "doctor"), "messages/role"),
-        (talk("user", "assistant"), "stratum: not one of"),
-        (talk("user", "assistant", stratum=PATIENT), "stratum: not one of"),
+        (chat_line("user"), "at least 2"),
+        (chat_line("user", "user"), "alternate"),
+        (chat_line("system", "assistant"), "alternate"),
+        (chat_line("user", "assistant", "user"), "alternate"),
+        (chat_line("user", "assistant", content=" "), "message is empty"),
+        (chat_line("user", "doctor"), "messages/role"),
+        (chat_line("user", "assistant"), "stratum: not one of"),
+        (chat_line("user", "assistant", stratum=PATIENT), "stratum: not one of"),
     ],
 )
 def test_a_wrong_conversation_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:

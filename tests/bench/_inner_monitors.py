@@ -13,23 +13,23 @@ from tests.support.federation import Federation
 from tier_local.job.controller import WORK_FOLDER
 from tier_local.job.exchange import OUTCOME_FILE
 
-_LOOK_SECONDS = 0.01
+_SAMPLE_INTERVAL_S = 0.01
 
 
 class _Watch:
     """Looks again and again in a thread of its own."""
 
     def __init__(self) -> None:
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Look once."""
         raise NotImplementedError
 
     def _run(self) -> None:
-        while not self._over.wait(_LOOK_SECONDS):
-            self.look()
+        while not self._stopped.wait(_SAMPLE_INTERVAL_S):
+            self.sample()
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -38,7 +38,7 @@ class _Watch:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
 
@@ -55,7 +55,7 @@ class MemoryWatch(_Watch):
         self._known: Sequence[int] = ()
         self._next_search_s = 0.0
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Add the processes' memory up; search for new ones ten times a second."""
         if time.monotonic() >= self._next_search_s:
             self._known = self._processes()
@@ -87,7 +87,7 @@ class RoundWatch(_Watch):
         self._began_s = time.monotonic()
         self._moments_s: dict[str, float] = {}
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Note what is true for the first time."""
         progress = [_read(site.progress_file) for site in self._sites]
         at_steps = [each for each in progress if each.get("stage") == "training"]
